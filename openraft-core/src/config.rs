@@ -10,7 +10,7 @@ use openraft_replication::ReplicationConfig;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// How often a leader sends heartbeats to its followers, in milliseconds. Default 100. Must be at most half of
-    /// `election_timeout_min_ms`.
+    /// `election_timeout_min_ms`. It leaves out most of them while the followers acknowledge writes at shorter intervals.
     pub heartbeat_interval_ms: u64,
     /// The shortest time without a leader after which a node campaigns, in milliseconds. Default 500. A shorter time
     /// detects a failed leader sooner. But if the network or a disk pauses for longer than this, there is an

@@ -126,7 +126,34 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     pub(super) fn send_heartbeat(&mut self, now: Timestamp) {
         let position = self.draw_position(now);
+        self.timing.beaten_at = now;
         self.push(Command::SendHeartbeat { position });
+    }
+
+    /// The position for the entries that leave now. Draws a new one if the newest is old. To be called after
+    /// [`propose`](Self::propose): if the followers confirm this position in time, they need no heartbeat.
+    pub fn refresh_position(&mut self, now: Timestamp) -> u64 {
+        self.enter("refresh_position");
+        let newest = self.timing.drawn_at(self.state.position).unwrap_or(Timestamp::ZERO);
+        if matches!(self.state.role, Role::Leader(_))
+            && now.since(newest) >= self.config.heartbeat_interval / 2
+        {
+            self.draw_position(now);
+        }
+        self.state.position
+    }
+
+    /// When the next heartbeat is due, if the present one is not needed: callers use this leader, and every follower has
+    /// just confirmed a position that came with entries or for reads. Now and then a heartbeat is sent all the same, because
+    /// only heartbeats carry the state hash.
+    fn later_heartbeat(&self, now: Timestamp) -> Option<Timestamp> {
+        let Role::Leader(leader) = &self.state.role else { return None };
+        let confirmed_at = |id| self.timing.confirmed_at.get(id).copied();
+        let heard = leader.followers.keys().map(confirmed_at).min().flatten()?;
+        let due = heard + self.config.heartbeat_interval;
+        let in_use = self.rest.is_used_since(heard);
+        (in_use && now < due && now.since(self.timing.beaten_at) < self.config.election_timeout_max)
+            .then_some(due)
     }
 
     /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at their times.
@@ -139,7 +166,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         leads
     }
 
-    /// Sends a heartbeat if one is due. The leader steps down instead if no quorum has answered for the longest
+    /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered for the longest
     /// election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress (`watchdog.rs`).
     pub(super) fn beat_if_due(&mut self, now: Timestamp) {
         if self.timing.heartbeat.is_none_or(|deadline| now < deadline) {
@@ -153,6 +180,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if let Some(stall) = self.stalled(now) {
             return self.step_down(now, StepDown::Stalled(stall));
+        }
+        if let Some(later) = self.later_heartbeat(now) {
+            self.timing.heartbeat = Some(later);
+            return;
         }
         self.timing.heartbeat = Some(now + self.config.heartbeat_interval);
         self.ask_for_rest_if_idle(now, self.state.position + 1);

@@ -92,6 +92,18 @@ impl<NID> Default for LeaderRest<NID> {
     }
 }
 
+impl<NID> LeaderRest<NID> {
+    /// Whether callers use this leader, and its followers were awake at `heard`.
+    pub(super) fn is_used_since(&self, heard: Timestamp) -> bool {
+        self.used && self.awake_since < heard
+    }
+
+    /// The leader has something to do.
+    fn interrupt(&mut self) {
+        (self.idle_since, self.asked) = (None, None);
+    }
+}
+
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Lets this node, when it leads and has nothing to do, ask its followers to rest for `time`, which must be longer than the
     /// longest election timeout. `None`, the default: it sends its heartbeats always at the same interval.
@@ -175,9 +187,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.rests && request.from.node_id != self.state.vote.node_id && !ordered
     }
 
-    /// A caller uses this leader.
+    /// A caller uses this leader. Its idle time begins again now, because the work may be done before the next heartbeat looks
+    /// for it. A rest that has begun ends only if there is something to send: see `begin_or_end_rest`.
     pub(super) fn note_use(&mut self) {
         self.rest.used = true;
+        if !self.rest.resting {
+            self.rest.interrupt();
+        }
     }
 
     /// Begins a leadership without rest.
@@ -231,8 +247,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         if !self.has_nothing_to_do() {
-            (self.rest.idle_since, self.rest.asked) = (None, None);
-            return;
+            return self.rest.interrupt();
         }
         let since = *self.rest.idle_since.get_or_insert(now);
         let idle =

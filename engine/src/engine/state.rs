@@ -267,6 +267,8 @@ pub(crate) struct Timing<NID> {
     pub(crate) election: Option<Timestamp>,
     /// When to send the next heartbeat.
     pub(crate) heartbeat: Option<Timestamp>,
+    /// When this leader last sent one.
+    pub(crate) beaten_at: Timestamp,
     /// When a snapshot is due because of `snapshot_interval`.
     pub(crate) snapshot: Option<Timestamp>,
     /// When a change whose voters do not answer is refused.
@@ -316,6 +318,7 @@ impl<NID: NodeId> Timing<NID> {
             rng: SmallRng::seed_from_u64(config.seed),
             election: None,
             heartbeat: None,
+            beaten_at: Timestamp::ZERO,
             snapshot: None,
             asked: None,
             transfer: None,

@@ -156,6 +156,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             proposed.is_ok(),
             "the engine offered {first} for the next proposal and then refused it: {proposed:?}"
         );
+        self.work.replicate.get_or_insert_default().position = self.engine.refresh_position(now);
         // The budget has reserved the weight of the entry for each write.
         self.execute(Some(&EntryRange::weighed(entries, bytes)))
     }

@@ -96,3 +96,23 @@ async fn a_heartbeat_by_request_goes_to_every_follower_and_a_forgotten_leader_is
     assert!(!raft.trigger().heartbeat().await.unwrap());
     assert_eq!(raft.wait(None).leader().await.unwrap().current_leader, Some(leader));
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_take_the_place_of_heartbeats_and_keep_the_lease() {
+    let (cluster, leader) = cluster(config()).await;
+    let beats = Arc::new(AtomicUsize::new(0));
+    let counted = beats.clone();
+    cluster.router.set_faults(move |message: &Transit<u64>| {
+        let is_beat = message.kind == MessageKind::Heartbeat && !message.reply;
+        counted.fetch_add(usize::from(is_beat), Ordering::Relaxed);
+        Fate::Deliver
+    });
+    for _ in 0..100 {
+        cluster.raft(leader).client_write("x".into()).await.unwrap();
+        Env::tokio().sleep(Duration::from_millis(60)).await;
+        assert!(reads_at_once(&cluster, leader, ReadPolicy::Lease).await);
+    }
+    // One for each write and follower tells of the commit. In these six seconds, 120 others would be due.
+    let beats = beats.load(Ordering::Relaxed);
+    assert!((200..220).contains(&beats), "{beats} heartbeats");
+}

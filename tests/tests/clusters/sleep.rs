@@ -52,6 +52,17 @@ async fn an_idle_group_has_no_task_and_is_still_led_by_the_same_node_when_somebo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_that_is_written_to_again_and_again_does_not_rest() {
+    let cluster = start().await;
+    let leader = cluster.leader().await;
+    for _ in 0..300 {
+        cluster.raft(leader).client_write("x".into()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(73)).await;
+        assert_ne!(cluster.nodes[&leader].tasks.running(), ["sleepers"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn followers_that_sleep_elect_another_leader_when_they_are_told_or_when_their_rest_is_over() {
     for told in [true, false] {
         let mut cluster = start().await;
