@@ -72,3 +72,7 @@ pub use type_config::{
     AppData, AppReply, LogIdOf, MembershipOf, RaftTypeConfig, ReplicaOf, SavedVoteOf, SnapshotHeaderOf,
     SnapshotMetaOf, SnapshotReplyOf, StoredMembershipOf, VoteOf,
 };
+
+// The unit tests share their types, because generic code is compiled again for each.
+#[cfg(test)]
+crate::declare_raft_types!(T: D = Vec<u8>);

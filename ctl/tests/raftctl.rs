@@ -6,29 +6,10 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use openraft_node::{App, LogId, Node};
-use serde::{Deserialize, Serialize};
+use openraft_node::Node;
+use openraft_node::compiled_once::Sum;
 use tokio::net::TcpListener;
 use tokio::process::Command;
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Sum(u64);
-
-impl App for Sum {
-    type Command = u64;
-    type Reply = u64;
-    type Query = ();
-    type Answer = u64;
-
-    fn apply(&mut self, _: LogId<u64>, add: &u64) -> u64 {
-        self.0 = self.0.wrapping_add(*add);
-        self.0
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
-}
 
 /// Three nodes, and their addresses with commas between them.
 async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::codec::{EntryHead, decode_value, entry_heads};
 
@@ -18,7 +19,7 @@ use crate::rounds::{End, Found, Repeated, Rounds};
 use crate::segment::{FORMAT, Segment, Use};
 use crate::spares::Spares;
 
-pub(crate) type Groups<C> = BTreeMap<u64, Arc<Group<C>>>;
+pub(crate) type Groups<C> = LiteMap<u64, Arc<Group<C>>>;
 pub(crate) type Tags = Box<dyn FnMut() -> io::Result<u32> + Send>;
 
 /// Opens the log in `disk`. `tags` draws random numbers.

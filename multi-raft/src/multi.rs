@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
+use litemap::LiteMap;
 use openraft_adapters::{
     Env, GroupNetwork, GroupQuestion, GroupRecord, GroupStage, GroupStore, LogIdOf, MailboxMap,
     RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, SnapshotStore, StorageError,
@@ -199,7 +200,7 @@ pub(crate) struct Inner<C: RaftTypeConfig> {
 }
 
 pub(crate) struct Groups<C: RaftTypeConfig> {
-    pub(crate) running: BTreeMap<u64, Arc<Running<C>>>,
+    pub(crate) running: LiteMap<u64, Arc<Running<C>>>,
     pub(crate) failed: BTreeMap<u64, String>,
     /// The records of groups that were destroyed.
     pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
@@ -406,7 +407,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         }
         let records = parts.store.records()?;
         let groups = Groups {
-            running: BTreeMap::new(),
+            running: LiteMap::new(),
             failed: BTreeMap::new(),
             destroyed: BTreeMap::new(),
             left: Vec::new(),
@@ -588,8 +589,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// All groups of which this node has a replica or had one when the group was destroyed.
     pub fn groups(&self) -> BTreeMap<u64, GroupStatus<C>> {
         let groups = self.inner.lock();
-        let mut all: BTreeMap<u64, GroupStatus<C>> =
-            groups.destroyed.keys().map(|group| (*group, GroupStatus::Destroyed)).collect();
+        let mut all = BTreeMap::new();
+        all.extend(groups.destroyed.keys().map(|group| (*group, GroupStatus::Destroyed)));
         all.extend(
             groups
                 .failed

@@ -20,10 +20,9 @@ use openraft_hostile::{Golden, check_golden};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::T;
 use crate::frame::{self, Frame, FrameDecoder, Kind};
 use crate::wire::{self, FIRST_GROUP, Hello, HelloReply, SnapshotEnd, WireError};
-
-openraft_adapters::declare_raft_types!(T: D = String);
 
 const ABOUT: &str = "What release 0.1.0 sent between nodes: version 4 of the wire format.
 Never changed: hostile/src/golden.rs says why.

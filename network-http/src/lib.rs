@@ -107,3 +107,7 @@ impl Drop for OwnedTask {
         self.0.abort();
     }
 }
+
+// The unit tests share their types, because generic code is compiled again for each.
+#[cfg(test)]
+openraft_adapters::declare_raft_types!(T: D = String);

@@ -268,8 +268,7 @@ mod tests {
     use openraft_engine::{LogId, StoreId, Vote};
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn request(entries: &[&str]) -> AppendEntriesRequest<T> {
         let entries = entries

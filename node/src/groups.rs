@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use litemap::LiteMap;
 use openraft_adapters::ClientSession;
 use openraft_core::Raft;
 use openraft_engine::{BasicNode, ClusterId};
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// The states of the groups, as long as their replicas run.
-pub(crate) struct States<A: App>(Arc<Mutex<BTreeMap<u64, WeakShared<A>>>>);
+pub(crate) struct States<A: App>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
 
 impl<A: App> Clone for States<A> {
     fn clone(&self) -> Self {
@@ -33,7 +34,7 @@ impl<A: App> States<A> {
         Self(Arc::default())
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, WeakShared<A>>> {
+    fn lock(&self) -> MutexGuard<'_, LiteMap<u64, WeakShared<A>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -145,7 +145,6 @@ mod builder;
 mod check;
 #[cfg(feature = "routes")]
 mod clients;
-#[cfg(all(debug_assertions, feature = "sled"))]
 #[doc(hidden)]
 pub mod compiled_once;
 mod error;

@@ -59,8 +59,7 @@ mod tests {
     use openraft_engine::LogId;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn run(sizes: &[usize]) -> EntryRange<T> {
         let mut all = EntryRange::empty();

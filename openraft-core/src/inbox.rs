@@ -282,8 +282,7 @@ mod tests {
     use openraft_engine::LogId;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn applied(index: u64) -> Notification<T> {
         Notification::Applied { log_id: LogId::new(1, 1, index) }

@@ -1,13 +1,13 @@
 //! Leadership hooks: functions of the application that are called, in order, for every change of leadership that its
 //! node sees.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use litemap::LiteMap;
 use openraft_adapters::{Env, LogIdOf, RaftTypeConfig, VoteOf, panic_text};
 use openraft_engine::{Engine, ServerState};
 use tokio::sync::{mpsc, oneshot};
@@ -115,7 +115,7 @@ pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<Inner<C>>);
 struct Inner<C: RaftTypeConfig> {
     standing: Standing<C>,
     /// The changes that wait for each hook. The queues have no limit, because leadership changes seldom.
-    queues: BTreeMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
+    queues: LiteMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
     last_id: u64,
     /// Each hook's task has a clone of this sender. At its end, the core waits until all clones are dropped. `None`:
     /// the core has ended.
@@ -124,7 +124,7 @@ struct Inner<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Hooks<C> {
     pub(crate) fn new(using: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
-        let (standing, queues) = (Standing::default(), BTreeMap::new());
+        let (standing, queues) = (Standing::default(), LiteMap::new());
         Arc::new(Self(Mutex::new(Inner { standing, queues, last_id: 0, using: Some(using) })))
     }
 
@@ -235,8 +235,7 @@ mod tests {
     use openraft_engine::Vote;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn standing(leader: Option<u64>, vote: Vote<u64>, gained: bool) -> Standing<T> {
         Standing { leader, vote, gained }

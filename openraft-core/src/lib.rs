@@ -125,3 +125,7 @@ pub use sleepers::Sleepers;
 pub use state_hash::StateHashMismatch;
 pub use trigger::Trigger;
 pub use write_times::{TimeCounts, WriteTimes};
+
+// The unit tests share their types, because generic code is compiled again for each.
+#[cfg(test)]
+openraft_adapters::declare_raft_types!(T: D = String);

@@ -80,7 +80,10 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
         membership: Arc<StoredMembershipOf<C>>,
         known_version: impl Fn(&C::NodeId) -> Option<ClusterVersion>,
     ) -> Self {
-        let followers = engine.followers();
+        let mut followers = BTreeMap::new();
+        for (id, matched, reachable) in engine.followers() {
+            followers.insert(id, FollowerMetrics { matched, reachable, known_version: known_version(&id) });
+        }
         Self {
             id,
             state: engine.role(),
@@ -98,11 +101,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
             membership,
             removed: engine.is_removed(),
             misfit: engine.misfit(),
-            followers: followers
-                .map(|(id, matched, reachable)| {
-                    (id, FollowerMetrics { matched, reachable, known_version: known_version(&id) })
-                })
-                .collect(),
+            followers,
             held_bytes: budget.held(),
             held_bytes_limit: budget.limit(),
             uncommitted_bytes: 0,

@@ -117,8 +117,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn indexes<'a>(writes: impl IntoIterator<Item = &'a PendingWrite<T>>) -> Vec<u64> {
         writes.into_iter().map(|write| write.log_id.index).collect()

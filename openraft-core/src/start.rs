@@ -294,8 +294,7 @@ mod tests {
     use openraft_engine::{LogId, Membership, Replica, SnapshotMeta, StoreId, Vote};
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     const MINUTE: std::time::Duration = std::time::Duration::from_secs(60);
 

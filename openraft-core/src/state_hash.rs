@@ -95,8 +95,7 @@ fn keep<T>(kept: &mut VecDeque<T>, new: T) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn hash(index: u64, hash: u64) -> StateHash {
         StateHash { index, hash }

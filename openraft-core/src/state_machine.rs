@@ -535,10 +535,9 @@ mod tests {
     use openraft_adapters::memory::{MemApp, MemDisk, MemStateMachine};
 
     use super::*;
+    use crate::T;
     use crate::caller::WriteCaller;
     use crate::pending::PendingWrite;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
 
     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     struct Nothing;

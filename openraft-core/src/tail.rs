@@ -296,8 +296,7 @@ mod tests {
     use openraft_engine::LogId;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     fn run(indexes: Range<u64>) -> EntryRange<T> {
         let entries = indexes.map(|i| Entry::new(LogId::new(1, 1, i), EntryPayload::Normal("x".repeat(100))));

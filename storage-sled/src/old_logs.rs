@@ -4,9 +4,9 @@
 //! The entries of a group are in *records*. One small value for each group, the *head*, decides which of them are in the log:
 //! those after its purged entry, up to its last one. A crash may have left others, which do not count.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use litemap::LiteMap;
 use openraft_adapters::engine::{LogIdOptionExt, RaftEntry};
 use openraft_adapters::{EntryRange, LogIdOf, LogState, RaftTypeConfig, SavedVoteOf};
 use serde::{Deserialize, Serialize};
@@ -60,8 +60,8 @@ pub(crate) enum OldLogError {
 }
 
 /// The heads of all groups.
-pub(crate) fn heads<C: RaftTypeConfig>(db: &sled::Db) -> Result<BTreeMap<u64, Head<C>>, OldLogError> {
-    let mut heads = BTreeMap::new();
+pub(crate) fn heads<C: RaftTypeConfig>(db: &sled::Db) -> Result<LiteMap<u64, Head<C>>, OldLogError> {
+    let mut heads = LiteMap::new();
     for item in db.scan_prefix(format::head_prefix()) {
         let (key, value) = item?;
         let group = format::number(&key, 0).unwrap_or(u64::MAX);

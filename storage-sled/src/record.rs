@@ -4,9 +4,8 @@
 //! for one value has a record of its own, which is divided into the parts 0, 1, 2 and so on. Each value begins with the
 //! number of entries, the number of parts and the number of this part, so that a missing part is detected.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use litemap::LiteMap;
 use openraft_adapters::codec::CodecError;
 use openraft_adapters::{EntryBatch, EntryRange, RaftTypeConfig};
 
@@ -70,7 +69,7 @@ pub(crate) fn locate(db: &sled::Db, group: u64, index: u64) -> Result<Option<u64
 }
 
 /// Finds a group that has records but is not in `groups`.
-pub(crate) fn group_beside<G>(db: &sled::Db, groups: &BTreeMap<u64, G>) -> Result<Option<u64>, sled::Error> {
+pub(crate) fn group_beside<G>(db: &sled::Db, groups: &LiteMap<u64, G>) -> Result<Option<u64>, sled::Error> {
     let (mut from, end) = (format::record_prefix(0), format::record(u64::MAX, u64::MAX, u64::MAX));
     // Go directly from one group to the next, without reading their records.
     while let Some(key) = db.range(from..=end.clone()).keys().next() {

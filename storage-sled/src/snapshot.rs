@@ -3,7 +3,6 @@
 //! A snapshot is removed when it is neither the current one nor waits to be installed, and no source reads it any more. What
 //! remains after a crash is removed when the store is opened.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use litemap::LiteMap;
 use openraft_adapters::{
     RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
 };
@@ -82,15 +82,16 @@ impl<C: RaftTypeConfig> Group<C> {
 }
 
 /// The snapshots of all groups.
-pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<BTreeMap<u64, Arc<Group<C>>>>);
+pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<LiteMap<u64, Arc<Group<C>>>>);
 
 impl<C: RaftTypeConfig> Registry<C> {
-    pub(crate) fn new(handle: &Arc<Handle<C>>, found: BTreeMap<u64, Found<C>>) -> Self {
-        let groups = found.into_iter().map(|(group, Found { current, number })| {
+    pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, Found<C>>) -> Self {
+        let mut groups = LiteMap::with_capacity(found.len());
+        for (group, Found { current, number }) in found {
             let current = current.map(|file| Stored::new(handle.clone(), file, true));
-            (group, Group::new(current, number + 1))
-        });
-        Self(Mutex::new(groups.collect()))
+            groups.insert(group, Group::new(current, number + 1));
+        }
+        Self(Mutex::new(groups))
     }
 
     pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {

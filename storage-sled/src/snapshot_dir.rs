@@ -3,11 +3,11 @@
 //!
 //! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more counts.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
 use openraft_log_store::system::{create_private_dir, sync_dir};
 
@@ -61,12 +61,12 @@ pub(crate) fn remove_group(store: &Path, group: u64) -> io::Result<()> {
 }
 
 /// Finds the current snapshot of each group, and removes all others.
-pub(crate) fn load<C: RaftTypeConfig>(store: &Path) -> io::Result<BTreeMap<u64, Found<C>>> {
+pub(crate) fn load<C: RaftTypeConfig>(store: &Path) -> io::Result<LiteMap<u64, Found<C>>> {
     let dir = dir(store);
     create(store)?;
     // An earlier process may have been killed after it had renamed a file, and before this.
     sync_dir(&dir)?;
-    let (mut found, mut lost) = (BTreeMap::<u64, Found<C>>::new(), Vec::new());
+    let (mut found, mut lost) = (LiteMap::<u64, Found<C>>::new(), Vec::new());
     for entry in fs::read_dir(&dir)? {
         let path = entry?.path();
         let Some((group, number)) = numbers(&path) else {

@@ -8,12 +8,11 @@ use openraft_engine::{LogId, Vote};
 use tokio::sync::Semaphore;
 
 use super::*;
+use crate::T;
 use crate::flushed;
 use crate::memory::{MemDisk, MemLogStore};
 use crate::suite::log_store::{self, LogStoreHarness};
 use crate::{Entry, EntryPayload};
-
-crate::declare_raft_types!(T: D = Vec<u8>);
 
 /// What a test sees of the store, and how it controls it.
 #[derive(Clone)]

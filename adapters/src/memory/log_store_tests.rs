@@ -6,13 +6,12 @@ use async_trait::async_trait;
 use openraft_engine::{LogId, SavedVote, Vote};
 
 use super::MemDisk;
+use crate::T;
 use crate::flushed;
 use crate::suite::log_store::{self, LogStoreHarness};
 use crate::{
     Entry, EntryPayload, EntryRange, Env, IoFlushed, RaftLogStorage, ReadError, StorageError, TaskHandle,
 };
-
-crate::declare_raft_types!(T: D = Vec<u8>);
 
 struct Harness {
     disk: MemDisk<T>,

@@ -8,13 +8,12 @@ use async_trait::async_trait;
 use futures::FutureExt;
 
 use super::log_store::{self, LogStoreHarness};
+use crate::T;
 use crate::memory::{MemDisk, MemLogStore};
 use crate::{
     EntryRange, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage, ReadError, SavedVoteOf,
     StorageError,
 };
-
-crate::declare_raft_types!(T: D = Vec<u8>);
 
 /// The defect of a store.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -24,15 +24,14 @@ mod cluster_list;
 mod demo;
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(test)]
-mod golden;
 mod limits;
 mod open_files;
 mod serve;
 #[path = "../../signals.rs"]
 mod signals;
 mod snapshot_format;
-mod state;
+#[doc(hidden)]
+pub mod state;
 mod wire;
 
 use std::process::ExitCode;

@@ -13,7 +13,7 @@ use crate::snapshot_format::{Chunks, check, restore};
 
 /// What is proposed. Stored in the log, so variants are only ever added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub enum Command {
     /// Sets a key.
     Put { key: String, value: Bytes },
     /// Removes a key.
@@ -26,7 +26,7 @@ pub(crate) enum Command {
 
 /// What the state machine answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// It was done; `existed`: the key was there before.
     Done { existed: bool },
     /// The key has the version `current`, not the one that was asked for: nothing was changed.
@@ -38,15 +38,15 @@ pub(crate) const NO_VERSION: u64 = 0;
 
 /// A value and its version: the index of the log entry that wrote it, the same on every node, and never the same twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Versioned {
-    pub(crate) value: Bytes,
-    pub(crate) version: u64,
+pub struct Versioned {
+    pub value: Bytes,
+    pub version: u64,
 }
 
 /// The keys and values. A clone takes no longer for many keys than for one, because it shares them: a snapshot or an export is
 /// written from it while entries are applied to the original. What is changed meanwhile is copied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KvState {
+pub struct KvState {
     entries: OrdMap<Arc<str>, Versioned>,
     /// The index of the last command whose effect is in here.
     applied_index: Option<u64>,
@@ -128,17 +128,18 @@ impl KvState {
     }
 
     /// The value of `key`.
-    pub(crate) fn get(&self, key: &str) -> Option<&Versioned> {
+    pub fn get(&self, key: &str) -> Option<&Versioned> {
         self.entries.get(key)
     }
 
     /// How many keys there are.
-    pub(crate) fn len(&self) -> usize {
+    #[allow(clippy::len_without_is_empty)]
+    pub fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// The index of the last command applied.
-    pub(crate) fn applied_index(&self) -> Option<u64> {
+    pub fn applied_index(&self) -> Option<u64> {
         self.applied_index
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use openraft_adapters::{NetworkError, RaftTypeConfig, ReplicaOf};
+use openraft_engine::Replica;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::wire::Lane;
 use crate::{OwnedTask, lock};
 
 /// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.
-type Arrival<C> = Result<(ReplicaOf<C>, Frame), NetworkError>;
+type Arrival<NID> = Result<(Replica<NID>, Frame), NetworkError>;
 
 /// See above. It is closed when it is dropped, together with what was not sent yet.
 pub(crate) struct AppendConnection<C: RaftTypeConfig> {
@@ -36,7 +37,7 @@ struct Shared<C: RaftTypeConfig> {
 }
 
 struct Expected<C: RaftTypeConfig> {
-    streams: BTreeMap<u64, Stream<C>>,
+    streams: BTreeMap<u64, Stream<C::NodeId>>,
     /// Each message without an answer.
     messages: BTreeMap<u64, Expecting>,
     /// The bytes of these messages.
@@ -45,8 +46,8 @@ struct Expected<C: RaftTypeConfig> {
     last_answer: Option<Instant>,
 }
 
-struct Stream<C: RaftTypeConfig> {
-    answers: mpsc::UnboundedSender<Arrival<C>>,
+struct Stream<NID> {
+    answers: mpsc::UnboundedSender<Arrival<NID>>,
     /// The number and the bytes of its messages without an answer.
     messages: usize,
     bytes: u64,
@@ -99,7 +100,7 @@ pub(super) struct Share<C: RaftTypeConfig> {
     connection: Arc<AppendConnection<C>>,
     stream: u64,
     /// The answers to this stream's messages.
-    pub(super) answers: mpsc::UnboundedReceiver<Arrival<C>>,
+    pub(super) answers: mpsc::UnboundedReceiver<Arrival<C::NodeId>>,
 }
 
 impl<C: RaftTypeConfig> Share<C> {

@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use litemap::LiteMap;
 use openraft_adapters::{
     FormReply, FormRequest, FormationNetwork, GroupNetwork, GroupReply, GroupRequest, IdentityStore,
     JoinNetwork, JoinReply, JoinRequest, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig,
@@ -118,7 +119,7 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-type Routes<C> = BTreeMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>>;
+type Routes<C> = LiteMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>>;
 
 type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>;
 

@@ -1,9 +1,9 @@
 //! The cores of a node, by group: the server passes each message of a peer to the core of its group.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use litemap::LiteMap;
 use openraft_adapters::{GroupServer, MailboxMap, RaftServer, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
 
@@ -22,7 +22,7 @@ pub struct RaftSlot<C: RaftTypeConfig>(Arc<Cores<C>>);
 struct Cores<C: RaftTypeConfig> {
     /// The core of the group 0. It is apart, because most nodes have no other.
     first: OnceLock<Arc<dyn RaftServer<C>>>,
-    others: RwLock<BTreeMap<u64, Arc<dyn RaftServer<C>>>>,
+    others: RwLock<LiteMap<u64, Arc<dyn RaftServer<C>>>>,
     /// The snapshots that peers send to the cores.
     snapshots: Intake<C>,
     /// Answers requests about groups, if this node can have several.

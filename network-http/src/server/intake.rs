@@ -4,12 +4,11 @@
 //! What is kept is a sink with the first part of a content, in memory or in the state machine's store. It is gone when the
 //! process ends: a store deletes parts of snapshots when it is opened.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use litemap::{Entry, LiteMap};
 use openraft_adapters::{
     RaftServer, RaftTypeConfig, ReplicaOf, ServerError, SnapshotHeaderOf, SnapshotMetaOf, SnapshotSink,
     VoteOf,
@@ -34,9 +33,9 @@ struct State<C: RaftTypeConfig> {
     /// How many transfers have begun.
     begun: u64,
     /// The transfer under way, by group.
-    current: BTreeMap<u64, Current<C>>,
+    current: LiteMap<u64, Current<C>>,
     /// What is kept, by group.
-    kept: BTreeMap<u64, Kept<C>>,
+    kept: LiteMap<u64, Kept<C>>,
 }
 
 /// A transfer under way.
@@ -103,7 +102,7 @@ impl<C: RaftTypeConfig> Drop for Turn<C> {
 
 impl<C: RaftTypeConfig> Intake<C> {
     pub(crate) fn new(transfers: SnapshotTransfers) -> Self {
-        let state = State { begun: 0, current: BTreeMap::new(), kept: BTreeMap::new() };
+        let state = State { begun: 0, current: LiteMap::new(), kept: LiteMap::new() };
         Self { transfers, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -208,10 +207,10 @@ impl<C: RaftTypeConfig> Intake<C> {
     pub(super) async fn clear(&self) {
         let kept = {
             let mut state = lock(&self.state);
-            state.current.values_mut().for_each(|current| current.keeps = false);
+            state.current.iter_mut().for_each(|(_, current)| current.keeps = false);
             std::mem::take(&mut state.kept)
         };
-        for Kept { arrived, .. } in kept.into_values() {
+        for (_, Kept { arrived, .. }) in kept {
             arrived.delete(&"this node stops").await;
         }
     }
@@ -254,10 +253,11 @@ async fn delete_later<C: RaftTypeConfig>(
 ) {
     sleep(within).await;
     let Some(state) = state.upgrade() else { return };
-    let kept = lock(&state).kept.extract_if(group..=group, |_, kept| kept.number == number).next();
-    if let Some((_, Kept { arrived, .. })) = kept {
-        arrived.delete(&"its connection broke, and the rest has not come in time").await;
-    }
+    let kept = match lock(&state).kept.entry(group) {
+        Entry::Occupied(kept) if kept.get().number == number => kept.remove(),
+        _ => return,
+    };
+    kept.arrived.delete(&"its connection broke, and the rest has not come in time").await;
 }
 
 #[cfg(test)]
@@ -265,8 +265,7 @@ mod tests {
     use openraft_engine::Vote;
 
     use super::*;
-
-    openraft_adapters::declare_raft_types!(T: D = String);
+    use crate::T;
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_begins_only_when_the_one_before_it_has_ended() {

@@ -12,7 +12,7 @@ use openraft_adapters::memory::{MemApp, MemDisk, MemSnapshots, MemStateMachine};
 use openraft_adapters::{
     Env, FormReply, FormRequest, FormationNetwork, Identity, IdentityStore, JoinNetwork, JoinReply,
     JoinRequest, LogIdOf, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig, ReplicaOf, Spawn,
-    StorageError, TaskHandle, declare_raft_types,
+    StorageError, TaskHandle,
 };
 use openraft_network_http::{HttpNetwork, HttpOptions};
 use openraft_node::{BasicNode, Consistency, Node, NodeBuilder, NodeTypes, OfApp, RaftNode};
@@ -120,15 +120,16 @@ async fn a_node_joins_writes_removes_another_and_says_who_it_is_with_any_choice_
     end(nodes).await;
 }
 
-declare_raft_types!(Types: D = u64, R = u64);
+/// The types of the other tests: a whole node is compiled for each set of types.
+type Types = NodeTypes<Words>;
 
-/// A sum, as a full state machine in memory.
+/// The sum of the lengths of all words, as a full state machine in memory.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Sum(u64);
+struct Sum(usize);
 
 impl MemApp<Types> for Sum {
-    fn apply(&mut self, _: LogIdOf<Types>, add: &u64) -> u64 {
-        self.0 += add;
+    fn apply(&mut self, _: LogIdOf<Types>, word: &String) -> usize {
+        self.0 += word.len();
         self.0
     }
 }
@@ -209,7 +210,7 @@ async fn a_full_state_machine_a_network_and_an_env_of_the_authors_own_make_a_nod
         nodes.push((node.start().await.unwrap(), state));
     }
     for (i, (node, _)) in (1..).zip(&nodes) {
-        let written = node.write(i).await.unwrap();
+        let written = node.write("x".repeat(i)).await.unwrap();
         assert_eq!(written.reply, i * (i + 1) / 2);
         assert!(written.log_id.index > 0);
     }

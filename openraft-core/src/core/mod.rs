@@ -10,11 +10,11 @@ mod sleep;
 mod turn;
 mod writes;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{
     Alarm, EntryRange, Env, LogIdOf, RaftLogStorage, RaftNetwork, RaftNetworkFactory, RaftTypeConfig,
     ReplicaOf, StoredMembershipOf,
@@ -132,8 +132,8 @@ pub(crate) struct Work<C: RaftTypeConfig> {
     commit_due: Option<Timestamp>,
     /// What the followers are told at the end of this turn.
     replicate: Option<Replicate>,
-    replications: BTreeMap<C::NodeId, Replication<C>>,
-    networks: BTreeMap<C::NodeId, Peer<C>>,
+    replications: LiteMap<C::NodeId, Replication<C>>,
+    networks: LiteMap<C::NodeId, Peer<C>>,
     /// The version of the cluster that the network was last told.
     version: Option<ClusterVersion>,
     /// The membership that was last published.
@@ -204,8 +204,8 @@ impl<C: RaftTypeConfig> Work<C> {
             commit_untold: false,
             commit_due: None,
             replicate: None,
-            replications: BTreeMap::new(),
-            networks: BTreeMap::new(),
+            replications: LiteMap::new(),
+            networks: LiteMap::new(),
             version: None,
             membership,
             standing: Standing::default(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{RaftTypeConfig, StoredMembershipOf};
 use openraft_engine::{ClusterVersion, Timestamp};
 use openraft_replication::resume_replication;
@@ -29,7 +30,7 @@ pub(super) struct Kept<C: RaftTypeConfig> {
     questions: u64,
     pending: PendingWrites<C>,
     session_time: Option<(u64, Timestamp)>,
-    networks: Box<[(C::NodeId, Peer<C>)]>,
+    networks: LiteMap<C::NodeId, Peer<C>>,
     version: Option<ClusterVersion>,
     membership: Arc<StoredMembershipOf<C>>,
     published_at: Timestamp,
@@ -56,12 +57,14 @@ impl<C: RaftTypeConfig> Work<C> {
     }
 
     fn keep(self) -> Kept<C> {
+        let mut networks = self.networks.into_tuple_vec();
+        networks.shrink_to_fit();
         Kept {
             calls: self.responders.uses(),
             questions: self.follower_reads.asked_before(),
             pending: self.pending,
             session_time: self.session_time,
-            networks: self.networks.into_iter().collect(),
+            networks: LiteMap::from_sorted_store_unchecked(networks),
             version: self.version,
             membership: self.membership,
             published_at: self.published_at,
@@ -140,7 +143,7 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
             responders: PendingCalls::after(kept.calls),
             follower_reads: FollowerReads::after(kept.questions),
             session_time: kept.session_time,
-            networks: kept.networks.into_iter().collect(),
+            networks: kept.networks,
             version: kept.version,
             published_at: kept.published_at,
             state_hashes: kept.state_hashes,

@@ -6,8 +6,7 @@ use openraft_adapters::engine::BasicNode;
 use openraft_adapters::{NetworkError, TaskHandle};
 
 use super::*;
-
-openraft_adapters::declare_raft_types!(T);
+use crate::T;
 
 type Nodes = InitialNodes<u64, BasicNode>;
 

@@ -9,8 +9,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Parser;
-use openraft_tests::sim::kv::{self, Kv};
-use openraft_tests::sim::{Chosen, Coverage, Failure, Options, Report, from_ranges, groups, ranges, shrink};
+use openraft_tests::sim::kv;
+use openraft_tests::sim::{Chosen, Coverage, Failure, Options, Report, from_ranges, groups, ranges};
 
 /// Simulates clusters of real cores on virtual time, with faults of network, disk, clock and process.
 #[derive(Parser)]
@@ -200,7 +200,7 @@ fn tell(arguments: &Arguments, faults: &Chosen, failure: Box<Failure>) {
     } else {
         // Runs that fail may panic within, which says nothing new.
         std::panic::set_hook(Box::new(|_| ()));
-        shrink(&options, failure, || Kv)
+        kv::shrink(&options, failure)
     };
     let Options { seed, steps, faults, .. } = options;
     let mut chosen = match &faults {

@@ -6,7 +6,7 @@
 //! - `results`: as JSON, and health as an exit code.
 //! - `imports`: files of every kind, and an import that is interrupted.
 //! - `joining`: nodes that come and go; `moving`: a cluster that is moved while a client writes.
-//! - `encrypted`: TLS.
+//! - `encrypted`: TLS; `golden`: a directory of release 0.1.0.
 //! - `crashes`: SIGKILL in the middle; `wiped`: directories that were lost.
 //! - `forming`, `refusals`, `quorum`: what is said when something is missing or wrong.
 
@@ -23,6 +23,7 @@ mod crashes;
 mod demo;
 mod encrypted;
 mod forming;
+mod golden;
 mod harness;
 mod imports;
 mod joining;

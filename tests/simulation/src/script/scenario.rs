@@ -114,28 +114,3 @@ pub fn run_file(path: &Path, write: bool) -> Result<(), String> {
         )),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ALONE: &str = "A node alone\n\nIt elects itself.\n\n> cluster 1\n> elect 1\n> log\n";
-
-    #[test]
-    fn what_is_printed_stands_behind_its_command_and_running_again_changes_nothing() {
-        let printed = Scenario::new("alone", ALONE).run().expect("it runs");
-        assert!(printed.contains("> log\n  1: 0 1"), "{printed}");
-        assert_eq!(Scenario::new("alone", &printed).run().expect("it runs"), printed);
-    }
-
-    #[test]
-    fn a_word_that_is_no_command_is_named_with_its_line() {
-        let error = Scenario::new("odd", "Title\n\n> cluster 1\n> jump 1\n").run().expect_err("no command");
-        assert_eq!(error, "odd:4: jump 1: there is no command jump");
-    }
-
-    #[test]
-    fn a_scenario_has_a_title() {
-        assert!(Scenario::new("untitled", "> cluster 1\n").run().is_err());
-    }
-}

@@ -103,6 +103,11 @@ pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
     super::run(options, Kv)
 }
 
+/// [`shrink`](super::shrink()) for this subject, with the optimized code of [`run`].
+pub fn shrink(options: &Options, failure: Box<Failure>) -> (Options, Box<Failure>) {
+    super::shrink::shrink_by(options, failure, &|options| run(options).err())
+}
+
 /// What a client remembers.
 #[derive(Debug)]
 pub struct Client {

@@ -16,6 +16,15 @@ pub fn shrink<S: Subject>(
     failure: Box<Failure>,
     subject: impl Fn() -> S,
 ) -> (Options, Box<Failure>) {
+    shrink_by(options, failure, &|options| run(options, subject()).err())
+}
+
+/// Like [`shrink`]. `fails` makes a run and returns its failure.
+pub(super) fn shrink_by(
+    options: &Options,
+    failure: Box<Failure>,
+    fails: &dyn Fn(&Options) -> Option<Box<Failure>>,
+) -> (Options, Box<Failure>) {
     let (mut smallest, mut best) = (options.clone(), failure);
     let mut runs = 0;
     let mut chunk = best.faults.len().div_ceil(2);
@@ -27,8 +36,8 @@ pub fn shrink<S: Subject>(
             let kept = Chosen::Only(kept.map(|(_, number)| *number).collect());
             let options = Options { faults: kept, ..options.clone() };
             runs += 1;
-            match run(&options, subject()) {
-                Err(failure) if failure.faults.len() < best.faults.len() => {
+            match fails(&options) {
+                Some(failure) if failure.faults.len() < best.faults.len() => {
                     (smallest, best) = (options, failure);
                     smaller = true;
                 }

@@ -114,11 +114,16 @@ impl Process {
 }
 
 /// Starts a task. It may also belong to no process, like a message or a client. If it panics, the run fails.
-#[allow(clippy::disallowed_methods)] // This is the spawn that others go through.
 pub(super) fn start(
     observer: &Observer,
     task: impl Future<Output = ()> + Send + 'static,
 ) -> tokio::task::AbortHandle {
+    start_boxed(observer, task.boxed())
+}
+
+/// Not generic, so that tokio's code for a task is compiled only once.
+#[allow(clippy::disallowed_methods)] // This is the spawn that others go through.
+fn start_boxed(observer: &Observer, task: BoxFuture<'static, ()>) -> tokio::task::AbortHandle {
     let observer = observer.clone();
     let supervised = async move {
         if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {

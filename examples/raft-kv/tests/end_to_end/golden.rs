@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use openraft_node::adapters::{EntryPayload, IdentityStore};
 use openraft_node::storage_sled::{SledOptions, SledStore};
-use openraft_node::{Consistency, LogId, Node, NodeTypes, Survivor, go_back};
+use openraft_node::{App, Consistency, LogId, Node, NodeTypes, Survivor, go_back};
+use raft_kv::state::{Command, KvState};
 use tempfile::TempDir;
-
-use crate::snapshot_format::restore;
-use crate::state::{Command, KvState};
 
 /// As `openraft-store` in the directory has it.
 const STORE: &str = "9fa51408e4e208f069f2286cc1402938";
@@ -88,7 +86,7 @@ async fn every_record_is_read(dir: &TempDir) {
     let members = snapshot.meta.members();
     assert_eq!((members.to_string().as_str(), members.nodes()[&1].node.addr.as_str()), ("{1}", ADDRESS));
     let content = snapshot.source.read_at(0, 1 << 20).await.unwrap();
-    let restored = restore(&mut &content[..]).unwrap();
+    let restored = <KvState as App>::restore(&mut &content[..]).unwrap();
     assert_eq!((restored.len(), restored.applied_index()), (8, Some(9)));
     assert_eq!(restored.get("large").unwrap().value, "x".repeat(3000));
     assert_eq!(
