@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, SegmentFile};
 use crate::error::OpenError;
-use crate::system::{create_private_dir, forget_cached, private_file, read_at, sync_dir};
+use crate::system::{create_private_dir, drop_cached, forget_cached, private_file, read_at, sync_dir};
 
 const LOCK_FILE: &str = "lock";
 const EXTENSION: &str = "segment";
@@ -94,7 +94,9 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
         file.write_all(&zeros[..now as usize])?;
         left -= now;
     }
-    file.sync_all()
+    file.sync_all()?;
+    // Linux may cache the zeros in units as large as these writes, and then walks a whole unit for each block that is synced.
+    drop_cached(file)
 }
 
 struct OpenFile {

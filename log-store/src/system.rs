@@ -128,7 +128,12 @@ pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
         tracing::warn!(path = %path.display(), %error, "the disk has failed to write data");
         file.sync_all()?;
     }
-    // Other systems cannot drop cached pages.
+    drop_cached(file)
+}
+
+/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this.
+#[allow(unused_variables)]
+pub(crate) fn drop_cached(file: &File) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
     Ok(())
