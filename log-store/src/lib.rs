@@ -14,7 +14,7 @@
 //!   of the others. `damaged`: which entries are known to be damaged.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.
-//! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie.
+//! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
 //! - `rounds`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
@@ -33,6 +33,7 @@ mod group;
 mod journal;
 mod log;
 mod outline;
+mod packed;
 mod queue;
 mod record;
 mod recovery;

@@ -52,6 +52,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
         self.handle.shared.queue.shown(&self.group).await?;
         let state = locked(&self.group.state).to_log_state();
+        let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
         let vote =
             if self.handle.shared.lost.load(Relaxed) { SavedVote::lost(state.vote.vote) } else { state.vote };
         Ok(LogState { vote, ..state })

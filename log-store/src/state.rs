@@ -6,6 +6,8 @@ use openraft_adapters::engine::{LogIdOptionExt, RaftEntry};
 use openraft_adapters::{LogIdOf, LogState, MembershipOf, RaftTypeConfig, SavedVoteOf, StoredMembershipOf};
 use serde::{Deserialize, Serialize};
 
+use crate::packed::Packed;
+
 /// The state of a group's log. Each segment begins with that of every group.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
@@ -22,7 +24,7 @@ pub(crate) struct State<C: RaftTypeConfig> {
     starts: VecDeque<LogIdOf<C>>,
     /// All memberships in the log, because a truncation may make older ones the last two; and before them the last one that
     /// was purged.
-    memberships: VecDeque<(LogIdOf<C>, MembershipOf<C>)>,
+    memberships: VecDeque<(LogIdOf<C>, Packed<MembershipOf<C>>)>,
 }
 
 impl<C: RaftTypeConfig> Default for State<C> {
@@ -87,7 +89,7 @@ impl<C: RaftTypeConfig> State<C> {
                 self.starts.push_back(log_id);
             }
             if let Some(membership) = run.membership() {
-                self.memberships.push_back((log_id, membership.clone()));
+                self.memberships.push_back((log_id, Packed::new(membership)));
             }
             self.last = Some(run.last_log_id());
             self.weight = self.weight.saturating_add(run.size());
@@ -157,23 +159,30 @@ impl<C: RaftTypeConfig> State<C> {
     /// The last membership that was stated, purged or not.
     pub(crate) fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
         let (log_id, membership) = self.memberships.back()?;
-        Some(StoredMembershipOf::<C>::new(*log_id, membership.clone()))
+        Some(StoredMembershipOf::<C>::new(*log_id, membership.unpack().ok()?))
     }
 
-    pub(crate) fn to_log_state(&self) -> LogState<C> {
-        let stated = |(log_id, membership): &(LogIdOf<C>, MembershipOf<C>)| {
-            StoredMembershipOf::<C>::new(*log_id, membership.clone())
+    /// # Errors
+    /// If the application's type for nodes cannot read what it has written.
+    pub(crate) fn to_log_state(&self) -> Result<LogState<C>, String> {
+        let stated = |(log_id, membership): &(LogIdOf<C>, Packed<MembershipOf<C>>)| {
+            membership.unpack().map(|membership| StoredMembershipOf::<C>::new(*log_id, membership))
         };
         let first = self.bounds().0;
         let in_log: Vec<_> = self.memberships.iter().filter(|(log_id, _)| log_id.index >= first).collect();
-        LogState {
+        Ok(LogState {
             vote: self.vote,
             purged: self.purged,
             last_log_id: self.last,
             leader_starts: self.starts.iter().copied().collect(),
-            memberships: in_log.iter().skip(in_log.len().saturating_sub(2)).copied().map(stated).collect(),
+            memberships: in_log
+                .iter()
+                .skip(in_log.len().saturating_sub(2))
+                .copied()
+                .map(stated)
+                .collect::<Result<_, _>>()?,
             committed: self.committed,
             log_bytes: self.weight,
-        }
+        })
     }
 }

@@ -45,7 +45,7 @@ fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
 
 /// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns these.
 fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
-    let state = locked(&group.state).to_log_state();
+    let state = locked(&group.state).to_log_state().unwrap();
     let last = model.entries.last().map(|(log_id, _)| *log_id).or(model.purged);
     let (found, known) =
         ((state.vote.vote.term, state.purged, state.last_log_id), (model.term, model.purged, last));
@@ -242,10 +242,10 @@ fn a_first_sector_that_was_never_written_does_not_bring_back_the_earlier_use_of_
         write(&mut writer);
     }
     write(&mut writer);
-    let known = locked(&the_group(&writer).state).to_log_state();
+    let known = locked(&the_group(&writer).state).to_log_state().unwrap();
     drop(writer);
     disk.change(file, |bytes| bytes[..SECTOR].copy_from_slice(&earlier));
-    let found = locked(&the_group(&start(&disk, 2).unwrap()).state).to_log_state();
+    let found = locked(&the_group(&start(&disk, 2).unwrap()).state).to_log_state().unwrap();
     assert_eq!((found.purged, found.last_log_id), (known.purged, known.last_log_id));
 }
 

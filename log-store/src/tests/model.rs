@@ -48,7 +48,7 @@ impl Model {
 
     /// What `group` holds.
     pub(crate) fn of(group: &Group<T>) -> Self {
-        let state = locked(&group.state).to_log_state();
+        let state = locked(&group.state).to_log_state().unwrap();
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
         let entries = if first < next {
