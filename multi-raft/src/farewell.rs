@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         self.parts.env.spawn("group-ends", async move {
             let work = async {
                 inner.leave_again().await;
-                inner.find_out_ends(&doubted).await;
+                inner.find_out_ends(doubted).await;
             };
             // When the groups are shut down, it ends where it is.
             let _ = inner.changes.until_stopped(work).await;
@@ -85,17 +85,11 @@ impl<C: RaftTypeConfig> Inner<C> {
     /// Removes the replicas that have no leader because they are no members any more, or their group has ended. One that was away
     /// takes the leader that it knew for the present one. So those of the `doubted` groups ask too, and those whose log excludes
     /// the leader or themselves.
-    async fn find_out_ends(self: &Arc<Self>, doubted: &BTreeSet<u64>) {
-        let leaderless = |running: &&Arc<Running<C>>| {
-            let metrics = running.raft.metrics();
-            let metrics = metrics.borrow();
-            let members = metrics.membership.membership.nodes();
-            let lost = metrics.current_leader.is_none_or(|leader| !members.contains_key(&leader))
-                || !members.contains_key(&metrics.id);
-            (lost || doubted.contains(&running.group)) && *running.standing.borrow() == Standing::Member
-        };
-        let asking: Vec<_> =
-            self.lock().running.values().filter(leaderless).take(ASK_AT_ONCE).cloned().collect();
+    async fn find_out_ends(self: &Arc<Self>, mut doubted: BTreeSet<u64>) {
+        doubted.extend(&self.survey().leaderless);
+        let mut asking = self.replicas(&Vec::from_iter(doubted));
+        asking.retain(|running| running.standing() == Standing::Member);
+        asking.truncate(ASK_AT_ONCE);
         for_each(asking, |running| async move {
             let (group, group_id) = (running.group, running.identity.record().group_id);
             let admitted = running.admitted();

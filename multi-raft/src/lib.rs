@@ -61,10 +61,11 @@
 //!
 //! # Idle groups
 //!
-//! The leader of a group that has nothing to do asks the others to rest, and then sends a heartbeat only once a minute. Meanwhile,
+//! The leader of a group that has nothing to do asks the others to rest, and then sends a heartbeat every two minutes. Meanwhile,
 //! the nodes watch each other: each asks the nodes that lead its groups once a second whether they run. If one does not answer, was
 //! started again, or does not lead a group any more, the replicas that followed it there campaign as usual. An idle group has no
-//! task and no open stream to other replicas. Any call or message for it wakes it.
+//! task and no open stream to other replicas. Any call or message for it wakes it. A leader sleeps too while the node of a
+//! follower is down, and is woken when that node answers again.
 //!
 //! # Layout
 //!
@@ -74,7 +75,8 @@
 //! - `requests`: how a node asks others to join, to leave and to destroy a group, and how it answers.
 //! - `leaders`: spreads the leaders over the nodes.
 //! - [`place`]: which nodes should have which groups.
-//! - `watch`: notices that the leaders of idle groups have failed.
+//! - `survey`: which groups need which upkeep.
+//! - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
 //! - `farewell`: what a node asks the members of a group with which it has lost touch.
 //! - `upkeep`: removes replicas that were removed from their group, and tells others of destroyed groups.
 
@@ -88,6 +90,7 @@ mod multi;
 mod placement;
 mod replica;
 mod requests;
+mod survey;
 mod upkeep;
 mod watch;
 

@@ -18,14 +18,15 @@ use tokio::sync::{oneshot, watch};
 
 use crate::changes::Changes;
 use crate::farewell::Farewell;
-use crate::replica::{Running, Standing};
+use crate::replica::{Arriving, Running, Standing};
 use crate::requests::Desk;
+use crate::survey::Survey;
 use crate::{GroupError, MultiError, upkeep};
 
 /// The group that a node has without this crate.
 pub(crate) const OWN_GROUP: u64 = 0;
 /// How long an idle group rests.
-pub const REST_MS: u64 = 120_000;
+pub const REST_MS: u64 = 240_000;
 /// How many replicas are started or stopped at the same time.
 const AT_ONCE: usize = 64;
 
@@ -55,7 +56,7 @@ pub struct MultiParts<C: RaftTypeConfig> {
     pub state_machine: StateMachines<C>,
     /// The name of the cluster of nodes. Nodes with different names refuse each other. Default "openraft".
     pub cluster_name: String,
-    /// The configuration of every group. By default, idle groups rest for two minutes ([`Config::rest_ms`]): they exchange next to
+    /// The configuration of every group. By default, idle groups rest for four minutes ([`Config::rest_ms`]): they exchange next to
     /// nothing. The nodes watch each other instead.
     pub config: Config,
     /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait: their messages would delay
@@ -154,11 +155,12 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupReplica<C> {
 
 impl<C: RaftTypeConfig> GroupReplica<C> {
     fn of(running: &Running<C>) -> Self {
+        let arriving = running.arriving();
         Self {
             raft: running.raft.clone(),
             group_id: running.identity.record().group_id,
-            standing: running.standing.clone(),
-            waiting: running.waiting.clone(),
+            standing: arriving.standing.clone(),
+            waiting: arriving.waiting.clone(),
         }
     }
 }
@@ -196,6 +198,8 @@ pub(crate) struct Inner<C: RaftTypeConfig> {
     pub(crate) sleepers: Sleepers,
     /// Whether a task asks the members of groups with which this node has lost touch.
     pub(crate) asks_members: AtomicBool,
+    /// Shared by all replicas that are members.
+    pub(crate) arrived: Arc<Arriving>,
     groups: Mutex<Groups<C>>,
 }
 
@@ -206,6 +210,9 @@ pub(crate) struct Groups<C: RaftTypeConfig> {
     pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
     /// Replicas that have left lately.
     pub(crate) left: Vec<Farewell<C>>,
+    /// How often `running` has changed.
+    pub(crate) starts_and_stops: u64,
+    pub(crate) survey: Option<Arc<Survey<C>>>,
 }
 
 impl<C: RaftTypeConfig> Drop for Inner<C> {
@@ -285,6 +292,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             Ok(running) => {
                 groups.failed.remove(&group);
                 groups.running.insert(group, running.clone());
+                groups.starts_and_stops += 1;
             }
             Err(error) => {
                 self.parts.mailboxes.close(group);
@@ -319,7 +327,9 @@ impl<C: RaftTypeConfig> Inner<C> {
             tracing::debug!(group = running.group, %fatal, "the replica had stopped already");
         }
         self.parts.mailboxes.close(running.group);
-        self.lock().running.remove(&running.group);
+        let mut groups = self.lock();
+        groups.running.remove(&running.group);
+        groups.starts_and_stops += 1;
     }
 
     /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`, starts it again and
@@ -411,12 +421,14 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             failed: BTreeMap::new(),
             destroyed: BTreeMap::new(),
             left: Vec::new(),
+            starts_and_stops: 0,
+            survey: None,
         };
         let process = parts.store.draw()?;
         let (changes, groups) = (Changes::default(), Mutex::new(groups));
         let sleepers = Sleepers::with_campaigns(parts.env.clone(), parts.campaigns_at_once);
-        let asks_members = AtomicBool::new(false);
-        let inner = Arc::new(Inner { parts, process, changes, sleepers, asks_members, groups });
+        let (asks_members, arrived) = (AtomicBool::new(false), Arriving::done());
+        let inner = Arc::new(Inner { parts, process, changes, sleepers, asks_members, arrived, groups });
         for_each(records, |(group, record)| {
             let inner = inner.clone();
             async move { inner.restart(group, record).await }
@@ -506,7 +518,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
                 self.inner.carry_out(group, work).await?
             }
         };
-        let mut standing = running.standing.clone();
+        let mut standing = running.arriving().standing.clone();
         let settled = standing.wait_for(|standing| *standing != Standing::Arriving).await;
         match settled.map(|standing| standing.clone()) {
             Ok(Standing::Excluded(reason)) => {
@@ -604,6 +616,13 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
                 .map(|(group, running)| (*group, GroupStatus::Running(GroupReplica::of(running)))),
         );
         all
+    }
+
+    /// A number that grows when a replica of this node starts or stops, when it learns of another leader or membership, and when one
+    /// of its followers begins or ceases to answer. Writes do not change it. If your program looks at all groups regularly, read
+    /// this first: while it stays the same, you need not look again.
+    pub fn revision(&self) -> u64 {
+        self.inner.revision(&self.inner.lock())
     }
 
     /// Tells all groups the present address of this node, if they know another one. Call this after a start at a new address,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, TaskHandle};
 use openraft_core::join::{Admission, Joining};
@@ -33,11 +33,25 @@ pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) identity: Arc<GroupIdentity<C>>,
     /// Admits other replicas while this one leads.
     pub(crate) admission: Admission<C>,
-    pub(crate) standing: watch::Receiver<Standing>,
-    /// What the replica waits for while it arrives.
-    pub(crate) waiting: watch::Receiver<String>,
     asked: Arc<Asked>,
-    arriving: Option<TaskHandle>,
+    arriving: Mutex<Arc<Arriving>>,
+}
+
+/// How far a replica is in becoming a member.
+pub(crate) struct Arriving {
+    pub(crate) standing: watch::Receiver<Standing>,
+    /// What the replica waits for.
+    pub(crate) waiting: watch::Receiver<String>,
+    /// The task that asks for admission.
+    task: Option<TaskHandle>,
+}
+
+impl Arriving {
+    /// For replicas that are members. They share this value, because its channels take most of a kilobyte.
+    pub(crate) fn done() -> Arc<Self> {
+        let (standing, waiting) = (watch::channel(Standing::Member).1, watch::channel(String::new()).1);
+        Arc::new(Self { standing, waiting, task: None })
+    }
 }
 
 impl<C: RaftTypeConfig> Drop for Running<C> {
@@ -47,6 +61,21 @@ impl<C: RaftTypeConfig> Drop for Running<C> {
 }
 
 impl<C: RaftTypeConfig> Running<C> {
+    pub(crate) fn arriving(&self) -> Arc<Arriving> {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        self.arriving().standing.borrow().clone()
+    }
+
+    /// If this replica has become a member, it shares `done` with the others from now on.
+    pub(crate) fn end_arrival(&self, done: &Arc<Arriving>) {
+        if self.standing() == Standing::Member {
+            *self.arriving.lock().unwrap_or_else(PoisonError::into_inner) = done.clone();
+        }
+    }
+
     /// Whether this replica leads its group.
     pub(crate) fn leads(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -57,7 +86,7 @@ impl<C: RaftTypeConfig> Running<C> {
     /// If the group refuses this replica for good and has never admitted it: what remains of its record.
     pub(crate) fn refused(&self) -> Option<GroupStage<C::Node>> {
         let destroyed = self.asked.destroyed.load(Ordering::Relaxed);
-        let refused = matches!(*self.standing.borrow(), Standing::Excluded(_))
+        let refused = matches!(self.standing(), Standing::Excluded(_))
             && self.identity.record().group_id.is_none()
             && (destroyed || self.admitted().is_none());
         refused.then(|| {
@@ -67,8 +96,8 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// Ends the requests to be admitted.
     pub(crate) fn ask_no_more(&self) {
-        if let Some(arriving) = &self.arriving {
-            arriving.abort();
+        if let Some(task) = &self.arriving().task {
+            task.abort();
         }
     }
 
@@ -152,15 +181,16 @@ impl<C: RaftTypeConfig> Inner<C> {
             }
             _ => None,
         };
-        let begins = if arrival.is_some() { Standing::Arriving } else { Standing::Member };
-        let (told, standing) = watch::channel(begins);
-        let waiting = arrival
-            .as_ref()
-            .map_or_else(|| watch::channel(String::new()).1, |arrival| arrival.joining.waiting());
-        let arriving = arrival.map(|arrival| {
-            parts.env.spawn("group-arrival", async move { drop(told.send_replace(arrival.run().await)) })
+        let arriving = Mutex::new(match arrival {
+            None => self.arrived.clone(),
+            Some(arrival) => {
+                let ((told, standing), waiting) =
+                    (watch::channel(Standing::Arriving), arrival.joining.waiting());
+                let asking = async move { drop(told.send_replace(arrival.run().await)) };
+                Arc::new(Arriving { standing, waiting, task: Some(parts.env.spawn("group-arrival", asking)) })
+            }
         });
-        Ok(Arc::new(Running { group, raft, identity, admission, standing, waiting, asked, arriving }))
+        Ok(Arc::new(Running { group, raft, identity, admission, asked, arriving }))
     }
 
     fn asker(&self, group: u64, asked: &Arc<Asked>) -> Asker<C> {

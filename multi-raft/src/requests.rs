@@ -100,10 +100,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             ));
         }
         if let GroupQuestion::Alive { led } = request.question {
-            let groups = self.lock();
-            let leads = |group: &u64| groups.running.get(group).is_some_and(|running| running.leads());
-            let not_led = led.into_iter().filter(|group| !leads(group)).collect();
-            return GroupReply::Alive { process: self.process, not_led };
+            return GroupReply::Alive { process: self.process, not_led: self.not_led(led) };
         }
         if request.from.node_id == me {
             return refused(format!("this is node {me} itself: give the address of another member"));

@@ -70,14 +70,15 @@ fn was_removed<C: RaftTypeConfig>(running: &Running<C>) -> bool {
 impl<C: RaftTypeConfig> Inner<C> {
     /// Removes the replicas that know that they were removed from their group, or that it does not take them.
     async fn end_removed(self: &Arc<Self>) {
-        let refused: Vec<_> =
-            self.lock().running.values().filter(|running| running.refused().is_some()).cloned().collect();
-        for running in refused {
+        let survey = self.survey();
+        for running in self.replicas(&survey.arriving) {
             self.forget_if_never_admitted(&running).await;
         }
-        let removed: Vec<_> =
-            self.lock().running.values().filter(|running| was_removed(running)).cloned().collect();
-        for running in removed {
+        for running in self.replicas(&survey.removed) {
+            // Since the survey, a new replica may have taken the place of the removed one.
+            if !was_removed(&running) {
+                continue;
+            }
             let (inner, group, replica) = (self.clone(), running.group, Arc::downgrade(&running));
             let work = async move {
                 inner.stop(&running).await;
@@ -101,13 +102,9 @@ impl<C: RaftTypeConfig> Inner<C> {
     /// Raises the groups that this node leads to the version of the cluster.
     async fn raise_versions(&self) {
         let version = (self.parts.version)();
-        let is_behind = |running: &&Arc<Running<C>>| {
-            let metrics = running.raft.metrics();
-            let metrics = metrics.borrow();
-            metrics.current_leader == Some(metrics.id) && metrics.membership.membership.version() < version
-        };
-        let behind: Vec<_> = self.lock().running.values().filter(is_behind).cloned().collect();
-        let raising = stream::iter(behind).map(|running| {
+        let behind: Vec<u64> =
+            self.survey().led.iter().filter(|(_, own)| *own < version).map(|(group, _)| *group).collect();
+        let raising = stream::iter(self.replicas(&behind)).map(|running| {
             async move {
                 let raised = running.raft.raise_version(Some(version));
                 // Later this is tried again.
@@ -124,7 +121,7 @@ impl<C: RaftTypeConfig> Inner<C> {
     pub(crate) async fn forget_if_never_admitted(self: &Arc<Self>, running: &Arc<Running<C>>) {
         let Some(stage) = running.refused() else { return };
         tracing::info!(
-            group = running.group, why = ?*running.standing.borrow(), "a replica that was never admitted is removed"
+            group = running.group, why = ?running.standing(), "a replica that was never admitted is removed"
         );
         self.remove_excluded(running, stage, None).await;
     }

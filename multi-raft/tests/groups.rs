@@ -552,3 +552,57 @@ async fn idle_groups_exchange_next_to_nothing_and_get_another_leader_soon_if_the
     assert_eq!(write(&next, 1).await, 3);
     drop(dead);
 }
+
+/// Counts the messages of replicas to node 3, and loses all messages to it.
+struct ThirdIsDown(Count);
+
+impl Faults<u64> for ThirdIsDown {
+    fn fate(&mut self, message: &Transit<u64>) -> Fate {
+        if message.to != 3 {
+            return Fate::Deliver;
+        }
+        self.0.fate(message);
+        Fate::Drop
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_down_gets_few_messages_and_its_learner_catches_up_as_soon_as_it_is_back() {
+    let (mut cluster, count) = (Cluster::default(), Count::default());
+    let nodes = cluster.start_three().await;
+    let first = nodes[0].lead(7).await.unwrap();
+    nodes[1].join(7, vec![address(1)]).await.unwrap();
+    // It never campaigns, so it cannot wake its leader.
+    let learner = nodes[2].join_as_learner(7, vec![address(1)]).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    cluster.router.set_faults(ThirdIsDown(count.clone()));
+    let written = first.client_write(1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    count.0.store(0, std::sync::atomic::Ordering::Relaxed);
+    let revision = nodes[0].revision();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    let messages = count.0.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(messages < 50, "{messages} messages in ten minutes");
+    assert_eq!(nodes[0].revision(), revision, "the learner has counted as unreachable all the time");
+    cluster.router.clear_faults();
+    learner.wait(Some(Duration::from_secs(5))).applied(written.log_id.index).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_revision_grows_with_leaders_and_replicas_and_not_with_writes_or_time() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, ..] = seven(&nodes).await;
+    let revision = async || {
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        nodes[2].revision()
+    };
+    let formed = revision().await;
+    write(&first, 1).await;
+    assert_eq!(revision().await, formed);
+    first.transfer_leader(Some(2)).await.unwrap();
+    let transferred = revision().await;
+    assert!(transferred > formed);
+    nodes[2].leave(7).await.unwrap();
+    assert!(revision().await > transferred);
+}

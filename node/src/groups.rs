@@ -173,6 +173,11 @@ impl<A: App> Groups<A> {
     pub fn list(&self) -> Vec<GroupInfo> {
         self.node.group_list()
     }
+
+    /// A number that changes when the groups of this node, their leaders or their members do: see [`MultiRaft::revision`].
+    pub fn revision(&self) -> u64 {
+        self.node.groups().map_or(0, |groups| groups.revision())
+    }
 }
 
 /// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being removed.

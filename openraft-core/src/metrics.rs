@@ -71,6 +71,11 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> RaftMetrics<C> {
+    /// On the leader: the followers that do not answer.
+    pub fn unreachable(&self) -> impl Iterator<Item = C::NodeId> {
+        self.followers.iter().filter(|(_, follower)| !follower.reachable).map(|(id, _)| *id)
+    }
+
     /// The metrics that come from the engine and the budget. `membership` is the one in force, shared between
     /// successive metrics. `known_version` returns the newest cluster version that a follower is known to support.
     pub(crate) fn of(

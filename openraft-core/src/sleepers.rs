@@ -1,10 +1,12 @@
 //! `Sleepers`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands of idle groups.
 //!
-//! A core sleeps when its group is at rest and nothing is under way. `Sleepers` then keeps its engine unchanged, and drops only empty
-//! buffers and the tasks of its followers. The core's [`Inbox`](crate::inbox::Inbox) knows where it is. The next message or deadline
+//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `Sleepers` then keeps its
+//! engine unchanged, and drops only empty buffers and the tasks of its followers.
+//! The core's [`Inbox`](crate::inbox::Inbox) knows where it is. The next message or deadline
 //! wakes the core: it gets a task again, and continues.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +19,10 @@ use crate::campaigns::Campaigns;
 
 /// So many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
+
+/// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
+const LONG_SLEEP: Duration = Duration::from_secs(60);
+const SECOND_NS: u64 = 1_000_000_000;
 
 /// Something that can sleep.
 pub(crate) trait Sleeper: Send {
@@ -37,6 +43,7 @@ struct Inner {
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,
     campaigns: Campaigns,
+    revision: AtomicU64,
 }
 
 #[derive(Default)]
@@ -94,12 +101,24 @@ impl Sleepers {
             changed: Notify::new(),
             config: Mutex::default(),
             campaigns: Campaigns::new(at_once),
+            revision: AtomicU64::new(0),
         }))
     }
 
     /// How many groups sleep now.
     pub fn count(&self) -> usize {
         self.beds().sleeping.len()
+    }
+
+    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another leader, role or
+    /// membership, a removal, the end of the replica, or a follower that has begun or ceased to answer. Writes do not change it.
+    /// Read it before you look at all groups: while it stays the same, you need not look again.
+    pub fn revision(&self) -> u64 {
+        self.0.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn raise_revision(&self) {
+        self.0.revision.fetch_add(1, Ordering::Release);
     }
 
     /// Groups with the same configuration have it only once in memory.
@@ -119,7 +138,7 @@ impl Sleepers {
         self.0.beds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps `sleeper` until something wakes it, at the latest after `longest`. The caller then calls [`watch`](Self::watch).
+    /// Keeps `sleeper` until something wakes it, or about `longest` has passed. The caller then calls [`watch`](Self::watch).
     ///
     /// # Errors
     /// The sleeper, if the runtime has ended.
@@ -128,7 +147,10 @@ impl Sleepers {
         sleeper: Box<T>,
         longest: Duration,
     ) -> Result<Bed, Box<T>> {
-        let until = self.0.env.now() + longest;
+        let mut until = self.0.env.now() + longest;
+        if longest >= LONG_SLEEP {
+            until = Timestamp::from_nanos(until.as_nanos().div_ceil(SECOND_NS).saturating_mul(SECOND_NS));
+        }
         let mut beds = self.beds();
         if beds.closed {
             return Err(sleeper);
@@ -210,8 +232,6 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
 
     /// Adds its number when it wakes, and 100 when it is dropped asleep.

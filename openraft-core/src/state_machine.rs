@@ -88,6 +88,15 @@ impl<C: RaftTypeConfig> Lane<C> {
         Snapshots(self.0.clone())
     }
 
+    /// Drops the applier's own copy of `membership`, if it has one. It gets one when it reads the entry from the log store.
+    pub(crate) fn share(&self, membership: &StoredMembershipOf<C>) {
+        if let Ok(mut applier) = self.0.applier.try_lock()
+            && applier.membership == *membership
+        {
+            applier.membership = membership.clone();
+        }
+    }
+
     /// Leaves a command to the task. If the state machine has failed, nothing happens: the core was told.
     pub(crate) fn order(&self, command: StateMachineCommand<C>) {
         self.0.ordered.fetch_add(1, Ordering::Relaxed);

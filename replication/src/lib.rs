@@ -18,7 +18,7 @@ mod traits;
 mod update;
 
 pub use config::{ReplicationConfig, ReplicationContext, ReplicationHandle, Wake};
-pub use line_rate_loop::{resume_replication, spawn_replication};
+pub use line_rate_loop::{resume_replication, retry_replication, spawn_replication};
 pub use slot::{Join, Slot};
 pub use traits::{SnapshotProvider, TailReader};
 pub use update::{LeaderUpdate, ReplicationUpdate};

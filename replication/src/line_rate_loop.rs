@@ -45,6 +45,12 @@ pub fn resume_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> 
     start(context, sender)
 }
 
+/// Starts a task again for a follower that did not answer an earlier task of the same session, which has ended.
+pub fn retry_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
+    let sender = Sender::retry(context.sender());
+    start(context, sender)
+}
+
 fn start<C: RaftTypeConfig>(
     context: ReplicationContext<C>,
     sender: Sender<C::NodeId>,
@@ -151,6 +157,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             promise,
             snapshot_wanted,
             source: Source { tail: ctx.tail.clone(), log: ctx.log.clone(), leader_id: ctx.vote.leader_id() },
+            reachable: sender.report().reachable,
             sender,
             stream: None,
             heartbeats: VecDeque::new(),
@@ -159,7 +166,6 @@ impl<C: RaftTypeConfig> LineRate<C> {
             snapshot_taken: Arc::default(),
             read_failed: false,
             unreadable: false,
-            reachable: true,
             reported: ReplicationUpdate::new(ctx.session, ctx.target),
             alarm: Alarm::default(),
             turned_at: None,

@@ -156,11 +156,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             .then_some(due)
     }
 
-    /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at their times.
+    /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at their times,
+    /// unless the leader rests: then they begin again.
     pub fn trigger_heartbeat(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_heartbeat");
         let leads = matches!(self.state.role, Role::Leader(_));
         if leads {
+            self.wake(now);
             self.send_heartbeat(now);
         }
         leads
@@ -229,7 +231,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // A new task does not know yet what earlier tasks have learned: the follower needs nothing up to its last
         // match.
         follower.needed = report.needed.max(follower.matched.next_index());
+        let is_back = report.reachable && !follower.reachable;
         follower.reachable = report.reachable;
+        if is_back {
+            // It has not agreed to rest.
+            self.wake(now);
+        }
         if let Some(at) = self.timing.drawn_at(confirmed) {
             let latest = self.timing.confirmed_at.entry(report.target.node_id).or_insert(at);
             *latest = at.max(*latest);
@@ -253,13 +260,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// The replication tasks that this leader has ordered, for a driver that ended them all while
-    /// [nothing was to be sent](Self::is_at_rest). No message of theirs is under way, so the sessions stay the same. `last`
-    /// is the last entry that the follower has: see [`Sender::resume`](crate::Sender::resume).
+    /// [nothing was to be sent](Self::is_at_rest). The old tasks report nothing more, so the sessions stay the same. Continue
+    /// with [`Sender::resume`](crate::Sender::resume) for a follower that answered, and with
+    /// [`Sender::retry`](crate::Sender::retry) for one that did not.
     pub fn replications(&self) -> Vec<ReplicationTarget<NID, N>> {
         let Role::Leader(leader) = &self.state.role else { return Vec::new() };
         let nodes = self.membership().membership.nodes();
         let followers = leader.followers.iter().filter_map(|(id, follower)| {
-            Some(super::change::target(*id, nodes.get(id)?, follower.session, follower.matched))
+            Some(super::change::target(*id, nodes.get(id)?, follower.session, self.state.log.last()))
         });
         followers.collect()
     }

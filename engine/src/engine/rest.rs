@@ -8,7 +8,8 @@
 //! **Rest only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It can only delay an
 //! election. These things end it:
 //!
-//! - The leader has something to do, or is asked for its vote. It then sends a heartbeat at once, and the usual ones afterwards.
+//! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then sends a heartbeat at
+//!   once, and the usual ones afterwards.
 //! - A follower gets any message of a leader that does not ask for rest, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.
@@ -21,7 +22,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Engine;
-use super::state::{Follower, Role};
+use super::state::Role;
 use crate::quorum::{self, VoteResult};
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteRequest};
 
@@ -127,15 +128,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Whether nothing happens here before the next deadline, unless a message comes. This node follows and rests, or it waits for
-    /// its first leader. Or it leads and sends heartbeats seldom, and every follower answers and has the whole log. Then a driver may end its
-    /// replication tasks, and start them again before it calls the engine next: see [`replications`](Self::replications).
+    /// its first leader. Or it leads and sends heartbeats seldom, and every follower that answers has the whole log. Then a driver may
+    /// end its replication tasks, and start them again before it calls the engine next: see [`replications`](Self::replications). It
+    /// should first give them the time to reach [followers](Self::followers) that did not answer.
     pub fn is_at_rest(&self) -> bool {
-        let last = self.state.log.last();
-        let has_all = |follower: &Follower<NID>| follower.reachable && follower.matched == last;
         match &self.state.role {
-            Role::Leader(leader) => {
-                self.rest.resting && self.has_nothing_to_do() && leader.followers.values().all(has_all)
-            }
+            Role::Leader(_) => self.rest.resting && self.has_nothing_to_do(),
             Role::Follower => {
                 self.state.rests || (self.timing.heard.is_none() && self.next_deadline().is_none())
             }

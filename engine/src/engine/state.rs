@@ -372,7 +372,8 @@ impl<NID: NodeId> Timing<NID> {
     /// Gives back memory that is not in use. What is known of followers is of use only to the leader, and each leadership begins
     /// with none of it.
     pub(crate) fn shrink(&mut self, leads: bool) {
-        self.drawn.shrink_to_fit();
+        // An answer that confirms an older position then counts for nothing, which is safe.
+        self.drawn = self.drawn.back().copied().map_or_else(VecDeque::new, |newest| [newest].into());
         if !leads {
             self.catch_up_rounds = LiteMap::new();
             self.confirmed_at = LiteMap::new();

@@ -43,6 +43,11 @@ impl Backoff {
         self.until = Some(now + Duration::from_nanos(rng.random_range(nanos / 2..=nanos)));
     }
 
+    /// Makes every pause the longest one, until the next success.
+    pub(super) fn use_longest(&mut self) {
+        self.failures = u32::MAX;
+    }
+
     /// Begins the shortest pause, if none is under way.
     pub(super) fn pause(&mut self, now: Timestamp) {
         self.until.get_or_insert(now + self.min);

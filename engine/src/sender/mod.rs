@@ -230,6 +230,16 @@ impl<NID: NodeId> Sender<NID> {
         sender
     }
 
+    /// A sender that continues the session of an earlier one, whose follower did not answer. The follower counts as unreachable
+    /// until it answers.
+    pub fn retry(config: SenderConfig<NID>) -> Self {
+        let mut sender = Self::new(config);
+        sender.state.report.reachable = false;
+        sender.timing.heartbeat_pause.use_longest();
+        sender.timing.data_pause.use_longest();
+        sender
+    }
+
     /// The flow control of the appends.
     pub fn progress(&self) -> &Progress<NID> {
         &self.state.progress

@@ -25,6 +25,8 @@ pub(crate) struct Size {
 
 /// Runs until the node stops.
 pub(crate) async fn keep(node: Node<State>, size: Size) {
+    // The state of the plan and of the groups when they were last compared without an error.
+    let mut compared = None;
     loop {
         tokio::select! {
             _ = node.stopped() => return,
@@ -33,14 +35,21 @@ pub(crate) async fn keep(node: Node<State>, size: Size) {
         if let Err(error) = begin(&node, size).await {
             tracing::warn!(error, "the partitions are not planned yet");
         }
+        let present = (node.raft().metrics().borrow().applied, node.groups().revision());
+        if compared == Some(present) {
+            continue;
+        }
         let places = node.peek(|state| state.plan.partitions.clone());
         let node = &node;
         let tending = |(number, place): (u64, Place)| async move {
-            if let Err(error) = tend(node, number, &place).await {
-                tracing::warn!(partition = number, error, "the partition is not as planned yet");
-            }
+            let tended = tend(node, number, &place).await;
+            tended.map_err(|error| {
+                tracing::warn!(partition = number, error, "the partition is not as planned yet")
+            })
         };
-        futures::stream::iter(places).for_each_concurrent(AT_ONCE, tending).await;
+        let results: Vec<_> =
+            futures::stream::iter(places).map(tending).buffer_unordered(AT_ONCE).collect().await;
+        compared = results.iter().all(Result::is_ok).then_some(present);
     }
 }
 

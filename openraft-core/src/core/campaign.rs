@@ -21,8 +21,8 @@ pub(super) struct Campaign {
     ticket: Option<Ticket>,
     /// If this core waits for a ticket: when it asks again.
     waits: Option<Timestamp>,
-    /// Whether it has left the first campaign to the former leader.
-    has_yielded: bool,
+    /// If it has left the first campaign to the former leader: until when.
+    yielded: Option<Timestamp>,
 }
 
 impl Campaign {
@@ -47,8 +47,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         let vote = self.engine.vote();
         let another_led = vote.term > 0 && vote.node_id != self.me.node_id;
-        if another_led && !self.engine.has_heard_a_leader() && !campaign.has_yielded {
-            campaign.has_yielded = true;
+        if another_led && !self.engine.has_heard_a_leader() && campaign.yielded.is_none() {
+            campaign.yielded = Some(now + FORMER_LEADER_FIRST);
             return self.engine.delay_election(now, FORMER_LEADER_FIRST);
         }
         if campaign.waits.replace(now + ASK_AGAIN).is_none() {
@@ -56,6 +56,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             sleepers.campaigns().wait(Arc::downgrade(&inbox));
         }
         self.engine.delay_election(now, ASK_AGAIN);
+    }
+
+    /// Whether this core's campaign was delayed, and it has heard of no leader since.
+    pub(super) fn waits_to_campaign(&self) -> bool {
+        let (Campaign { waits, yielded, .. }, due) = (&self.work.campaign, self.engine.election_deadline());
+        due.is_some() && (due == *waits || due == *yielded)
     }
 
     /// A ticket is free for this core, which has waited for it.

@@ -165,6 +165,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.tell_hooks();
         self.use_version();
         self.time_writes(now);
+        self.time_retries(now);
         self.work.turn_over = false;
         self.note_untold_commit(now);
         if let Some(replicate) = self.work.replicate.take() {

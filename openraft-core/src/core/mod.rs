@@ -153,6 +153,8 @@ pub(crate) struct Work<C: RaftTypeConfig> {
     state_hashes: StateHashes<C>,
     /// This core's part in the limit on campaigns.
     campaign: Campaign,
+    /// Until when a leader at rest tries to reach followers that do not answer, before it sleeps.
+    retries_until: Option<Timestamp>,
     /// Set when the node is to stop. It takes no new writes, and stops at this time at the latest.
     stopping: Option<Timestamp>,
 }
@@ -216,6 +218,7 @@ impl<C: RaftTypeConfig> Work<C> {
             journeys: Journeys::default(),
             state_hashes: StateHashes::default(),
             campaign: Campaign::default(),
+            retries_until: None,
             stopping: None,
         }
     }

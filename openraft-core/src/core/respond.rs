@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::RaftCore;
 use crate::leadership::Headline;
 use crate::message::{PeerCall, ReadFailure, ReadResult};
+use crate::sleepers::Sleepers;
 use crate::{Fatal, ForwardToLeader, RaftMetrics, WriteError};
 
 /// A caller that waits for the engine's answer. If the caller has given up, the answer is dropped.
@@ -169,16 +170,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let event = headline != self.work.headline;
         (self.work.headline, self.work.published_at, self.work.metrics_due) = (headline, now, None);
         let now = self.current_metrics();
+        let mut revised = event;
         self.metrics.send_if_modified(|before| {
             if *before == now {
                 return false;
             }
             announce(before, &now);
+            revised |= before.removed != now.removed || !before.unreachable().eq(now.unreachable());
             *before = now;
             true
         });
         if event {
             self.inbox.announce();
+        }
+        if revised {
+            self.sleepers.iter().for_each(Sleepers::raise_revision);
         }
     }
 
@@ -223,6 +229,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 metrics.state = ServerState::Follower;
             }
         });
+        self.sleepers.iter().for_each(Sleepers::raise_revision);
         // What was taken from the inbox is older than what is still in it.
         let taken = std::mem::take(&mut self.work.taken);
         let queued = self.inbox.close();

@@ -6,9 +6,10 @@ use std::time::Duration;
 use litemap::LiteMap;
 use openraft_adapters::{RaftTypeConfig, StoredMembershipOf};
 use openraft_engine::{ClusterVersion, Timestamp};
-use openraft_replication::resume_replication;
+use openraft_replication::{resume_replication, retry_replication};
 
 use super::callers::PendingCalls;
+use super::campaign::Campaign;
 use super::reads::FollowerReads;
 use super::repair::Repair;
 use super::{Peer, RaftCore, Work};
@@ -35,7 +36,8 @@ pub(super) struct Kept<C: RaftTypeConfig> {
     membership: Arc<StoredMembershipOf<C>>,
     published_at: Timestamp,
     times: Counted,
-    state_hashes: StateHashes<C>,
+    state_hashes: Option<Box<StateHashes<C>>>,
+    campaign: Campaign,
     repair: Option<Box<Repair<C>>>,
 }
 
@@ -53,6 +55,7 @@ impl<C: RaftTypeConfig> Work<C> {
             && !self.commit_untold
             && self.metrics_due.is_none()
             && !self.campaign.is_under_way()
+            && self.retries_until.is_none_or(|until| until <= self.turned_at)
             && self.stopping.is_none()
     }
 
@@ -69,7 +72,8 @@ impl<C: RaftTypeConfig> Work<C> {
             membership: self.membership,
             published_at: self.published_at,
             times: self.stopwatch.counted(),
-            state_hashes: self.state_hashes,
+            state_hashes: self.state_hashes.keep(),
+            campaign: self.campaign,
             repair: self.repair.keep(),
         }
     }
@@ -107,9 +111,18 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Whether the core may sleep until its next deadline, unless something comes.
     pub(super) fn may_sleep(&self) -> bool {
         self.sleepers.is_some()
-            && self.engine.is_at_rest()
+            && (self.engine.is_at_rest() || self.waits_to_campaign())
             && self.engine.damaged().is_none()
             && self.work.is_done()
+    }
+
+    /// Called at the end of each turn. A leader at rest stays awake long enough to try each follower that does not answer, after
+    /// the longest pause and for a whole timeout. Otherwise it would always sleep before a slow follower can answer.
+    pub(super) fn time_retries(&mut self, now: Timestamp) {
+        let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
+        let pace = &self.config.replication;
+        self.work.retries_until =
+            retries.then(|| self.work.retries_until.unwrap_or(now + pace.backoff_max + pace.rpc_timeout));
     }
 
     /// Leaves the core where the next message or deadline wakes it.
@@ -130,7 +143,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn lie_down(mut self) -> RaftCore<C, Kept<C>> {
         self.engine.shrink();
         self.tail.clear();
-        // The tasks of the followers end here. Every follower has the whole log, and nothing is under way to it.
+        self.state_machine.share(self.engine.membership());
+        // The tasks of the followers end here. Every follower has the whole log, or does not answer.
         self.with_work(Work::keep)
     }
 }
@@ -146,15 +160,19 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
             networks: kept.networks,
             version: kept.version,
             published_at: kept.published_at,
-            state_hashes: kept.state_hashes,
+            state_hashes: kept.state_hashes.map(|hashes| *hashes).unwrap_or_default(),
+            campaign: kept.campaign,
             repair: kept.repair.map(|repair| *repair).unwrap_or_default(),
             standing,
             headline,
             ..Work::new(kept.membership, kept.pending, kept.times)
         });
         for target in core.engine.replications() {
-            let replication = core.start_replication(&target, resume_replication);
-            core.work.replications.insert(target.replica.node_id, replication);
+            let id = target.replica.node_id;
+            let answered = core.engine.followers().any(|(other, _, answers)| other == id && answers);
+            let start = if answered { resume_replication } else { retry_replication };
+            let replication = core.start_replication(&target, start);
+            core.work.replications.insert(id, replication);
         }
         core
     }

@@ -130,6 +130,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             work.commit_due,
             work.metrics_due,
             work.repair.deadline(),
+            work.retries_until.filter(|until| *until > work.turned_at),
         ];
         let nearest = deadlines.into_iter().flatten().min()?;
         work.alarm.arm(&self.env, nearest);

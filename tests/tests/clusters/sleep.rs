@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use openraft_adapters::Env;
-use openraft_adapters::memory::MemDisk;
+use openraft_adapters::memory::{Fate, MemDisk, MessageKind, Transit};
 use openraft_core::{Config, ReadPolicy, ServerState, Sleepers};
 use openraft_tests::cluster::{Cluster, initial, lone_group};
 
@@ -192,4 +192,47 @@ async fn a_group_whose_leader_has_failed_campaigns_in_its_turn_if_many_others_on
     let elected = tokio::time::timeout(Duration::from_secs(10), cluster.leader_among(&others)).await;
     assert!(elected.is_ok(), "it never gets its turn");
     assert!(campaigning.iter().all(|group| !group.is_finished()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_sleeps_while_a_follower_is_away_and_finds_it_again_on_a_slow_line() {
+    let cluster = start().await;
+    let leader = cluster.leader().await;
+    let away = cluster.others(leader)[0];
+    all_asleep(&cluster).await;
+    cluster.router.isolate(away);
+    let written = cluster.raft(leader).client_write("x".into()).await.unwrap();
+    all_asleep(&cluster).await;
+    assert!(cluster.raft(leader).metrics().borrow().unreachable().eq([away]));
+
+    // The other follower agrees to rest long before this one answers. Its own campaigns do not wake the leader.
+    cluster.router.heal();
+    cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
+        MessageKind::Vote => Fate::Drop,
+        _ if message.to == away => Fate::Delay(Duration::from_millis(400)),
+        _ => Fate::Deliver,
+    });
+    cluster.raft(away).wait(Some(REST)).applied(written.log_id.index).await.unwrap();
+    all_asleep(&cluster).await;
+    assert_eq!(cluster.raft(leader).metrics().borrow().unreachable().count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_sleeps_while_it_waits_for_its_turn_to_campaign() {
+    let sleepers = Sleepers::with_campaigns(Env::tokio(), 1);
+    let disk = MemDisk::held();
+    let slow = lone_group(&disk, &sleepers).await;
+    let forming = slow.clone();
+    tokio::spawn(async move { forming.initialize(initial(1)).await });
+    // It keeps the only ticket until its first entry is durable.
+    while slow.metrics().borrow().state != ServerState::Leader {
+        disk.flush(1);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let waiting = lone_group(&MemDisk::new(), &sleepers).await;
+    waiting.initialize(initial(1)).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    assert_eq!((sleepers.count(), waiting.metrics().borrow().current_leader), (1, None));
+    disk.flush_all();
+    waiting.wait(Some(Duration::from_millis(100))).leader().await.unwrap();
 }

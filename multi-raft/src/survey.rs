@@ -1,0 +1,110 @@
+//! `Survey`: which groups of this node need which upkeep. The node reads the metrics of all its groups only after one of them has
+//! changed. So idle groups cost no work each second.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use openraft_adapters::RaftTypeConfig;
+use openraft_engine::ClusterVersion;
+
+use crate::multi::{Groups, Inner};
+use crate::replica::{Running, Standing};
+
+/// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the order of the groups.
+pub(crate) struct Survey<C: RaftTypeConfig> {
+    revision: u64,
+    /// The nodes to watch.
+    pub(crate) neighbours: BTreeMap<C::NodeId, Neighbour<C::Node>>,
+    /// The groups that this node leads, and their versions.
+    pub(crate) led: Vec<(u64, ClusterVersion)>,
+    /// The replicas that were still asking to be admitted, or were refused.
+    pub(crate) arriving: Vec<u64>,
+    /// The replicas that know that they were removed.
+    pub(crate) removed: Vec<u64>,
+    /// The replicas that know no leader, or whose membership excludes the leader or themselves.
+    pub(crate) leaderless: Vec<u64>,
+}
+
+/// Another node on which idle groups of this one depend.
+pub(crate) struct Neighbour<N> {
+    pub(crate) address: N,
+    /// The groups that it leads.
+    pub(crate) leads: Vec<u64>,
+    /// The groups that this node leads, and in which the neighbour does not answer.
+    pub(crate) absent: Vec<u64>,
+}
+
+impl<C: RaftTypeConfig> Survey<C> {
+    fn add(&mut self, running: &Running<C>) {
+        let (group, metrics) = (running.group, running.raft.metrics());
+        self.arriving.extend((running.standing() != Standing::Member).then_some(group));
+        let metrics = metrics.borrow();
+        let membership = &metrics.membership.membership;
+        let member = |id| Some((id, &membership.nodes().get(&id)?.node));
+        let leader = metrics.current_leader.and_then(member);
+        self.removed.extend(metrics.removed.then_some(group));
+        self.leaderless.extend((leader.is_none() || member(metrics.id).is_none()).then_some(group));
+        if metrics.current_leader == Some(metrics.id) {
+            self.led.push((group, membership.version()));
+        } else if let Some(leader) = leader {
+            self.neighbour(leader).leads.push(group);
+        }
+        for follower in metrics.unreachable().filter_map(member) {
+            self.neighbour(follower).absent.push(group);
+        }
+    }
+
+    fn neighbour(&mut self, (id, address): (C::NodeId, &C::Node)) -> &mut Neighbour<C::Node> {
+        let new = || Neighbour { address: address.clone(), leads: Vec::new(), absent: Vec::new() };
+        let neighbour = self.neighbours.entry(id).or_insert_with(new);
+        // A group in which the node does not answer may know only its old address. One that it leads knows better.
+        if neighbour.leads.is_empty() {
+            neighbour.address.clone_from(address);
+        }
+        neighbour
+    }
+}
+
+impl<C: RaftTypeConfig> Inner<C> {
+    pub(crate) fn revision(&self, groups: &Groups<C>) -> u64 {
+        self.sleepers.revision() + groups.starts_and_stops
+    }
+
+    /// The last survey, if nothing has changed since.
+    fn valid_survey(&self, groups: &Groups<C>) -> Option<Arc<Survey<C>>> {
+        groups.survey.clone().filter(|survey| survey.revision == self.revision(groups))
+    }
+
+    /// The present state of the groups.
+    pub(crate) fn survey(&self) -> Arc<Survey<C>> {
+        let mut groups = self.lock();
+        self.valid_survey(&groups).unwrap_or_else(|| {
+            // The revision is read first, so that a change during the survey leads to another one.
+            let revision = self.revision(&groups);
+            let (neighbours, led, arriving, removed, leaderless) = Default::default();
+            let mut survey = Survey { revision, neighbours, led, arriving, removed, leaderless };
+            for running in groups.running.values() {
+                running.end_arrival(&self.arrived);
+                survey.add(running);
+            }
+            groups.survey.insert(Arc::new(survey)).clone()
+        })
+    }
+
+    /// Those of the `named` groups that this node does not lead. Makes no survey, because every neighbour asks this once a second.
+    pub(crate) fn not_led(&self, mut named: Vec<u64>) -> Vec<u64> {
+        let groups = self.lock();
+        let survey = self.valid_survey(&groups);
+        named.retain(|group| match &survey {
+            Some(survey) => survey.led.binary_search_by_key(group, |(led, _)| *led).is_err(),
+            None => groups.running.get(group).is_none_or(|running| !running.leads()),
+        });
+        named
+    }
+
+    /// The replicas of these groups that still run.
+    pub(crate) fn replicas(&self, of: &[u64]) -> Vec<Arc<Running<C>>> {
+        let groups = self.lock();
+        of.iter().filter_map(|group| groups.running.get(group).cloned()).collect()
+    }
+}
