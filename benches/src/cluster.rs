@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemStateMachine};
-use openraft_adapters::{Env, LogIdOf, RaftLogStorage, declare_raft_types};
-use openraft_core::{Config, Raft, RaftParts, ReadPolicy, SharedBudget, Sleepers};
+use openraft_adapters::{Env, LogIdOf, declare_raft_types};
+use openraft_core::{Config, Raft, RaftParts, ReadPolicy};
 use openraft_engine::{BasicNode, Replica, StoreId};
 use openraft_storage_sled::{SledOptions, SledStore};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ declare_raft_types!(
 
 /// Counts what it is given.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Count(u64);
+pub(crate) struct Count(u64);
 
 impl MemApp<Types> for Count {
     fn apply(&mut self, _: LogIdOf<Types>, _: &Vec<u8>) {
@@ -31,47 +31,6 @@ impl MemApp<Types> for Count {
 
 /// The number of a node's group, if it has no others.
 const ONLY_GROUP: u64 = 0;
-
-/// A node of a cluster, and where its log is.
-pub struct Member {
-    /// The node and its store.
-    pub replica: Replica<u64>,
-    /// Its log.
-    pub log: Arc<dyn RaftLogStorage<Types>>,
-    /// If the node has many groups: what they share.
-    pub host: Option<Host>,
-}
-
-/// What the groups of a node share.
-#[derive(Clone)]
-pub struct Host {
-    env: Env,
-    budget: SharedBudget,
-    sleepers: Sleepers,
-}
-
-impl Host {
-    /// For one node. Must run within a tokio runtime.
-    pub fn new() -> Self {
-        let env = Env::tokio();
-        let budget = SharedBudget::new(Config::default().memory_budget_bytes);
-        Self { sleepers: Sleepers::new(env.clone()), budget, env }
-    }
-}
-
-impl Default for Host {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-/// Starts a cluster of these members and returns the one that leads. Everything but the logs is in memory.
-///
-/// # Panics
-/// If a log cannot be used.
-pub async fn start(config: Config, members: Vec<Member>) -> Raft<Types> {
-    leader(&start_all(config, members).await).await
-}
 
 /// The member that leads now.
 ///
@@ -83,37 +42,9 @@ pub async fn leader(members: &BTreeMap<u64, Raft<Types>>) -> Raft<Types> {
     members[&known.current_leader.expect("just waited for")].clone()
 }
 
-/// Starts a cluster of these members. Everything but the logs is in memory.
-///
-/// # Panics
-/// If a log cannot be used.
-pub async fn start_all(config: Config, members: Vec<Member>) -> BTreeMap<u64, Raft<Types>> {
-    let router = MemRouter::new();
-    let node =
-        |Replica { node_id, store_id }| (node_id, (store_id, BasicNode::new(format!("node {node_id}"))));
-    let nodes: BTreeMap<u64, _> = members.iter().map(|member| node(member.replica)).collect();
-    let mut rafts = BTreeMap::new();
-    for Member { replica, log, host } in members {
-        let node_id = replica.node_id;
-        let env = host.as_ref().map_or_else(Env::tokio, |host| host.env.clone());
-        let parts = RaftParts {
-            config: config.clone(),
-            replica,
-            env: env.clone(),
-            network: Arc::new(router.factory(node_id, env)),
-            log,
-            state_machine: Box::new(MemStateMachine::<Types, Count>::new()),
-        };
-        let started = match host {
-            Some(host) => Raft::start_group(parts, &host.budget, &host.sleepers).await,
-            None => Raft::start(parts).await,
-        };
-        let raft = started.expect("its log can be used");
-        router.register(node_id, Arc::new(raft.clone()));
-        raft.initialize(nodes.clone()).await.expect("the list is the same on all nodes");
-        rafts.insert(node_id, raft);
-    }
-    rafts
+/// The address of a node.
+pub(crate) fn address(node_id: u64) -> BasicNode {
+    BasicNode::new(format!("node {node_id}"))
 }
 
 /// Opens a store on disk for each of so many nodes.
@@ -141,15 +72,29 @@ async fn start_cell(cell: &Cell) -> Raft<Types> {
         Some(disk) => open_stores(cell.nodes, disk).await.expect("the directory is empty"),
         None => Vec::new(),
     };
-    let member = |node_id: u64| Member {
-        replica: Replica { node_id, store_id: StoreId(node_id.into()) },
-        log: match stores.get(node_id as usize - 1) {
-            Some(store) => store.log(ONLY_GROUP),
-            None => MemDisk::new().open(),
-        },
-        host: None,
-    };
-    start(config, (1..=cell.nodes).map(member).collect()).await
+    let router = MemRouter::new();
+    let nodes: BTreeMap<u64, _> =
+        (1..=cell.nodes).map(|id| (id, (StoreId(id.into()), address(id)))).collect();
+    let mut rafts = BTreeMap::new();
+    for (&node_id, &(store_id, _)) in &nodes {
+        let env = Env::tokio();
+        let parts = RaftParts {
+            config: config.clone(),
+            replica: Replica { node_id, store_id },
+            env: env.clone(),
+            network: Arc::new(router.factory(node_id, env)),
+            log: match stores.get(node_id as usize - 1) {
+                Some(store) => store.log(ONLY_GROUP),
+                None => MemDisk::new().open(),
+            },
+            state_machine: Box::new(MemStateMachine::<Types, Count>::new()),
+        };
+        let raft = Raft::start(parts).await.expect("its log can be used");
+        router.register(node_id, Arc::new(raft.clone()));
+        raft.initialize(nodes.clone()).await.expect("the list is the same on all nodes");
+        rafts.insert(node_id, raft);
+    }
+    leader(&rafts).await
 }
 
 /// Measures one cell in this process.

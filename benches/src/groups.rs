@@ -8,15 +8,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 use futures::stream::{self, StreamExt};
-use openraft_adapters::RaftLogStorage;
-use openraft_adapters::memory::MemDisk;
-use openraft_core::{Config, Raft};
-use openraft_engine::{Replica, StoreId};
-use openraft_multi::REST_MS;
-use openraft_storage_sled::SledStore;
+use openraft_adapters::memory::{MemGroups, MemRouter, MemStateMachine};
+use openraft_adapters::{Env, GroupStore};
+use openraft_core::Raft;
+use openraft_multi::{MultiParts, MultiRaft};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{self, Host, Member, Types};
+use crate::cluster::{self, Count, Types, address};
 use crate::load::{Load, closed_loop};
 use crate::usage;
 
@@ -38,6 +36,8 @@ pub struct Groups {
     pub clients: usize,
     /// For how long each thing is measured, in milliseconds.
     pub measured_ms: u64,
+    /// The same for idle groups. Their heartbeats are counted only if this is as long as the time between two of them.
+    pub idle_ms: u64,
     /// A directory for the logs. Without it, they are in memory.
     pub disk: Option<PathBuf>,
 }
@@ -48,7 +48,7 @@ pub struct Cost {
     /// What was measured.
     #[serde(flatten)]
     pub groups: Groups,
-    /// Seconds from the start of the first node until every group had a leader.
+    /// Seconds from the start of the first node until every group had its members and a leader.
     pub led_s: f64,
     /// Memory of an idle replica, in KiB: what the process has grown, divided by the number of replicas.
     pub replica_kib: f64,
@@ -134,14 +134,23 @@ impl Groups {
             Some(disk) => cluster::open_stores(self.nodes, disk).await?,
             None => Vec::new(),
         };
-        let hosts: Vec<Host> = (0..self.nodes).map(|_| Host::new()).collect();
-        let member = |number, id| self.member(number, id, &stores, &hosts);
-        let start = |number| {
-            let members = (1..=self.nodes).map(|id| member(number, id)).collect();
-            let config = Config { rest_ms: Some(REST_MS), ..Config::default() };
-            cluster::start_all(config, members)
-        };
-        Ok(self.clone().measure_started_by(start).await)
+        let (router, mut nodes) = (MemRouter::new(), Vec::new());
+        for id in 1..=self.nodes {
+            let store: Arc<dyn GroupStore<Types>> = match stores.get(id as usize - 1) {
+                Some(store) => store.clone(),
+                None => Arc::new(MemGroups::new(id)),
+            };
+            let parts = MultiParts::new(
+                id,
+                address(id),
+                store,
+                Arc::new(router.factory(id, Env::tokio())),
+                router.mailboxes(id, address(id)),
+                Box::new(|_, _| Box::new(MemStateMachine::<Types, Count>::new())),
+            );
+            nodes.push(MultiRaft::start(parts).await.map_err(|error| error.to_string())?);
+        }
+        Ok(self.measure_started_by(|number| create(number, &nodes)).await)
     }
 
     /// Measures groups that `start` starts, each with a number of its own.
@@ -155,7 +164,7 @@ impl Groups {
         let replicas = (self.groups * self.nodes) as f64;
         let replica_kib = usage::resident_bytes().saturating_sub(before) as f64 / 1024.0 / replicas;
         let (cpu, begun) = (usage::cpu_time(), Instant::now());
-        tokio::time::sleep(Duration::from_millis(self.measured_ms)).await;
+        tokio::time::sleep(Duration::from_millis(self.idle_ms)).await;
         let idle_cpu_percent =
             100.0 * (usage::cpu_time() - cpu).as_secs_f64() / begun.elapsed().as_secs_f64();
 
@@ -200,18 +209,6 @@ impl Groups {
         times
     }
 
-    /// The replica of the group `number` on the node `node_id`.
-    fn member(&self, number: u64, node_id: u64, stores: &[Arc<SledStore<Types>>], hosts: &[Host]) -> Member {
-        let host = Some(hosts[node_id as usize - 1].clone());
-        // Each replica has a store id of its own, as in `openraft-multi`. Election timeouts depend on it.
-        let store_id = StoreId(u128::from(number) << 64 | u128::from(node_id));
-        let log: Arc<dyn RaftLogStorage<Types>> = match stores.get(node_id as usize - 1) {
-            Some(store) => store.log(number),
-            None => MemDisk::new().open(),
-        };
-        Member { replica: Replica { node_id, store_id }, log, host }
-    }
-
     /// Writes in a second.
     async fn load<G: Group>(&self, leaders: &[G::Leader]) -> f64 {
         let measured = Duration::from_millis(self.measured_ms);
@@ -230,6 +227,20 @@ impl Groups {
         let outcome = outcome.await;
         outcome.operations as f64 / outcome.elapsed.as_secs_f64()
     }
+}
+
+/// Creates a group as an application does: one node leads it, and the others join. The nodes take turns to lead.
+async fn create(number: u64, nodes: &[MultiRaft<Types>]) -> BTreeMap<u64, Raft<Types>> {
+    let first = number % nodes.len() as u64 + 1;
+    let leader = nodes[first as usize - 1].lead(number).await.expect("the group is new");
+    let mut replicas = BTreeMap::from([(first, leader.clone())]);
+    for (id, node) in (1..).zip(nodes).filter(|(id, _)| *id != first) {
+        replicas.insert(id, node.join(number, vec![address(first)]).await.expect("the leader admits it"));
+        let votes =
+            leader.wait_for_event(|m| matches!(m.membership.membership.voters(), [all] if all.contains(&id)));
+        votes.await.expect("nothing stops the node");
+    }
+    replicas
 }
 
 fn median_us(mut times: Vec<Duration>) -> f64 {

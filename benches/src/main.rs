@@ -100,6 +100,9 @@ struct GroupsTable {
     /// For how many seconds each thing is measured.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
+    /// For how many seconds idle groups are measured. They send a heartbeat every 120 seconds.
+    #[arg(long, default_value_t = 120.0)]
+    idle_seconds: f64,
     /// Keep the logs on disk below this directory, which must be empty. Without it, they are in memory.
     #[arg(long)]
     disk: Option<PathBuf>,
@@ -121,6 +124,7 @@ impl GroupsTable {
                     nodes: self.nodes.max(1),
                     clients: self.clients.max(1),
                     measured_ms: (self.seconds * 1000.0) as u64,
+                    idle_ms: (self.idle_seconds * 1000.0) as u64,
                     disk: self.disk.as_ref().map(|disk| disk.join(format!("{groups}-groups"))),
                 },
             )?;

@@ -82,7 +82,7 @@ fn compare_groups(numbers: &[u64], seconds: f64) -> Result<(), String> {
     Cost::print_heading();
     for &groups in numbers {
         let (groups, measured_ms) = (groups.max(1), (seconds * 1_000.0) as u64);
-        let groups = Groups { groups, nodes: 3, clients: 64, measured_ms, disk: None };
+        let groups = Groups { groups, nodes: 3, clients: 64, measured_ms, idle_ms: measured_ms, disk: None };
         for command in ["our-groups", "peer-groups"] {
             apart::<Cost>(command, &groups)?.print();
         }
