@@ -232,7 +232,7 @@ where
             }
             None => {
                 let response = requires_tls(request.uri().path())?;
-                turn_away(request, &node, &origin, response).await
+                Box::pin(turn_away(request, &node, &origin, response)).await
             }
         });
     }
@@ -241,11 +241,21 @@ where
             origin.place.is_for_peer();
         } else if !origin.place.is_for_client() {
             let response = full(origin.place.max())?;
-            return Ok(turn_away(request, &node, &origin, response).await);
+            return Ok(Box::pin(turn_away(request, &node, &origin, response)).await);
         }
         poll_fn(|cx| app.poll_ready(cx)).await.map_err(Into::into)?;
         return Ok(app.call(request).await.map_err(Into::into)?.map(Either::Right));
     }
+    // In a box, because every request of a client would otherwise allocate and copy this large future too.
+    Ok(Box::pin(serve_peer(request, node, origin)).await?.map(Either::Left))
+}
+
+/// Answers a request that only other nodes send.
+async fn serve_peer<C: RaftTypeConfig>(
+    request: Request<Incoming>,
+    node: Arc<Node<C>>,
+    origin: Arc<Origin>,
+) -> http::Result<Response<FrameBody>> {
     let resumes = request.headers().contains_key(RESUME_HEADER);
     let body = if request.method() != Method::POST {
         Err((StatusCode::METHOD_NOT_ALLOWED, "only nodes use this path, by POST\n".to_owned()))
@@ -315,7 +325,7 @@ where
     if resumes {
         response = response.header(RESUME_HEADER, 1);
     }
-    Ok(response.header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0).body(Either::Left(body))?)
+    response.header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0).body(body)
 }
 
 /// The answer to a node that asks for what is damaged on its disk. It must be a peer, as if it had opened a stream.

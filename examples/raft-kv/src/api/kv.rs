@@ -2,7 +2,8 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
@@ -24,10 +25,10 @@ const MAX_DISCARDED_BYTES: u64 = 64 * MAX_VALUE_BYTES as u64;
 
 pub(super) async fn put(
     State(node): State<Node<KvState>>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Body,
+    request: Request,
 ) -> Result<Json<WriteAnswer>, ApiError> {
+    // Separate extractors would copy them.
+    let (Parts { uri, headers, .. }, body) = request.into_parts();
     let key = key_of(&uri)?;
     let WriteQuery { if_version } = WriteQuery::of(&uri)?;
     refuse_before_it_is_sent(&headers)?;
