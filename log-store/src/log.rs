@@ -107,6 +107,8 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
             return Ok(EntryRange::empty());
         }
         self.handle.shared.queue.shown(&self.group).await?;
+        // The semaphore is never closed.
+        let _permit = self.handle.shared.reads.acquire().await;
         let group = self.group.clone();
         let read = move || read(&group, indexes, max_bytes);
         blocking(read).await?

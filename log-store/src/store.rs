@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use openraft_adapters::{RaftTypeConfig, StorageError, flushed};
+use tokio::sync::Semaphore;
 
 use crate::directory::Directory;
 use crate::disk::Disk;
@@ -18,6 +19,10 @@ use crate::queue::Queue;
 use crate::recovery::{self, Groups, Tags};
 use crate::writer::Writer;
 use crate::{locked, turnover};
+
+/// How many reads of entries are under way at the same time. After a start, thousands of groups read their logs, and each read takes a
+/// thread and memory.
+const READS_AT_ONCE: usize = 16;
 
 /// How a log store is opened. All values may change between one start and the next.
 #[derive(Clone, Debug)]
@@ -62,6 +67,8 @@ pub(crate) struct Counters {
 pub(crate) struct Shared<C: RaftTypeConfig> {
     pub(crate) queue: Queue<C>,
     pub(crate) groups: Mutex<Groups<C>>,
+    /// Has a permit for each of [`READS_AT_ONCE`].
+    pub(crate) reads: Semaphore,
     pub(crate) counters: Counters,
     /// Votes may be lost.
     pub(crate) lost: AtomicBool,
@@ -195,6 +202,7 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
     let shared = Arc::new(Shared {
         queue: Queue::new(),
         groups: Mutex::new(groups),
+        reads: Semaphore::new(READS_AT_ONCE),
         counters: Counters::default(),
         lost: journal.lost.into(),
     });
