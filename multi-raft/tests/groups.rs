@@ -606,3 +606,32 @@ async fn the_revision_grows_with_leaders_and_replicas_and_not_with_writes_or_tim
     nodes[2].leave(7).await.unwrap();
     assert!(revision().await > transferred);
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_to_many_groups_send_few_notices_of_commits_and_followers_still_learn_of_them() {
+    let (mut cluster, count) = (Cluster::default(), Count::default());
+    cluster.router.set_faults(count.clone());
+    let [first, second, _] = cluster.start_three().await;
+    let mut groups = Vec::new();
+    for group in 1..=100 {
+        groups.push((first.lead(group).await.unwrap(), second.join(group, vec![address(1)]).await.unwrap()));
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    count.0.store(0, std::sync::atomic::Ordering::Relaxed);
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        for (leader, _) in &groups {
+            write(leader, 1).await;
+        }
+    }
+    // The appends and their answers are 4,000 messages. A notice for each write would make as many again.
+    let messages = count.0.load(std::sync::atomic::Ordering::Relaxed);
+    assert!((4_000..5_500).contains(&messages), "{messages} messages");
+    let begin = tokio::time::Instant::now();
+    let read = groups[99].1.ensure_linearizable(openraft_core::ReadPolicy::Follower).await.unwrap();
+    assert_eq!(begin.elapsed(), Duration::ZERO, "a read does not wait for the next heartbeat");
+    tokio::time::sleep(Duration::from_millis(110)).await;
+    for (_, follower) in &groups {
+        assert_eq!(follower.metrics().borrow().applied, Some(read));
+    }
+}

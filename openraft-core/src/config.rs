@@ -100,9 +100,9 @@ pub struct Config {
     pub turn_messages: usize,
     /// How many bytes of proposals make a full batch: the core takes no further ones in the same turn. Default 1 MiB.
     pub turn_bytes: u64,
-    /// How often metrics that change with every write are published, in milliseconds. Default 1. A change is published
-    /// after this time at the latest. A new leader or membership is published at once. 0 means: after every turn. On a
-    /// busy node in memory, that can cost up to a third of its writes per second.
+    /// How often metrics that change with every write are published, on average and in milliseconds. Default 1.
+    /// A change is published after this time at the latest. A new leader or membership is published at once.
+    /// 0 means: after every turn. On a busy node in memory, that can cost up to a third of its writes per second.
     pub metrics_interval_ms: u64,
     /// Whether an idle leader asks its followers to rest, and for how many milliseconds. While they rest, they do not campaign, and
     /// the leader sends a heartbeat only after half of this time. So many idle groups cost next to nothing. But if the leader fails

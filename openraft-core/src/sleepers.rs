@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use crate::Config;
 use crate::campaigns::Campaigns;
+use crate::notices::Notices;
 
 /// So many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
@@ -43,6 +44,7 @@ struct Inner {
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,
     campaigns: Campaigns,
+    notices: Notices,
     revision: AtomicU64,
 }
 
@@ -101,6 +103,7 @@ impl Sleepers {
             changed: Notify::new(),
             config: Mutex::default(),
             campaigns: Campaigns::new(at_once),
+            notices: Notices::default(),
             revision: AtomicU64::new(0),
         }))
     }
@@ -132,6 +135,10 @@ impl Sleepers {
 
     pub(crate) fn campaigns(&self) -> &Campaigns {
         &self.0.campaigns
+    }
+
+    pub(crate) fn notices(&self) -> &Notices {
+        &self.0.notices
     }
 
     fn beds(&self) -> MutexGuard<'_, Beds> {

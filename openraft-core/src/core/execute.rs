@@ -16,9 +16,10 @@ use super::{Peer, RaftCore, Replicate, Replication};
 use crate::Fatal;
 use crate::leadership::Standing;
 use crate::message::{Notification, RaftMsg};
+use crate::sleepers::Sleepers;
 use crate::state_machine::StateMachineCommand;
 
-/// So long after a commit at the latest the followers are told of it.
+/// How long after a commit the followers get a notice of it, unless an append tells them earlier.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
@@ -197,14 +198,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if allowed && matches!(entry.payload, EntryPayload::Blank) { entry.made_up() } else { entry }
     }
 
-    /// Followers hear of a commit by the next append, which under load is about to leave; a message of its own is sent only if
-    /// none does.
+    /// Followers learn of a commit with the next append, which under load is about to leave. If none does, they get a notice, which
+    /// is a heartbeat. If the groups of this node send too many notices, they wait for the regular heartbeat.
     fn note_untold_commit(&mut self, now: Timestamp) {
-        if !self.work.commit_untold {
+        if !self.work.commit_untold || self.work.replicate.is_some() {
             return;
         }
-        let due = *self.work.commit_due.get_or_insert(now + COMMIT_TOLD_WITHIN);
+        let notices = self.sleepers.as_ref().map(Sleepers::notices);
+        let due = *self.work.commit_due.get_or_insert_with(|| {
+            match notices.is_none_or(|notices| notices.allow(now)) {
+                true => now + COMMIT_TOLD_WITHIN,
+                false => now + Duration::from_millis(self.config.heartbeat_interval_ms),
+            }
+        });
         if due <= now {
+            notices.inspect(|notices| notices.count(now));
             self.work.replicate.get_or_insert_default();
         }
     }

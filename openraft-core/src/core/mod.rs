@@ -142,6 +142,7 @@ pub(crate) struct Work<C: RaftTypeConfig> {
     standing: Standing<C>,
     /// The part of the metrics that is published at once, as it was published last.
     headline: Headline<C>,
+    /// The beginning of the interval for which the metrics were published last.
     published_at: Timestamp,
     /// When the other metrics are published, if they have changed.
     metrics_due: Option<Timestamp>,

@@ -70,6 +70,10 @@ fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
     let _ = tx.send(reply);
 }
 
+/// After a pause, so many further turns publish their metrics at once. They are enough for a single write or heartbeat, for which a
+/// timer would cost more.
+const SAVED_INTERVALS: u32 = 7;
+
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Stores a caller and returns its token.
     pub(super) fn token(&mut self, responder: Responder<C>) -> u64 {
@@ -162,13 +166,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// published at intervals, because to build and compare them costs as much as a write.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
         let headline = Headline::of(&self.engine, self.work.standing);
-        let beat = self.work.published_at + Duration::from_millis(self.config.metrics_interval_ms);
+        let interval = Duration::from_millis(self.config.metrics_interval_ms);
+        let beat = self.work.published_at + interval;
         if headline == self.work.headline && now < beat {
             self.work.metrics_due = Some(beat);
             return;
         }
         let event = headline != self.work.headline;
-        (self.work.headline, self.work.published_at, self.work.metrics_due) = (headline, now, None);
+        // Intervals in which nothing was published are saved for the next turns.
+        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
+        self.work.published_at = (beat + unused).min(now);
+        (self.work.headline, self.work.metrics_due) = (headline, None);
         let now = self.current_metrics();
         let mut revised = event;
         self.metrics.send_if_modified(|before| {

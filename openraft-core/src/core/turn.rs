@@ -241,6 +241,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::ReadIndex { request, tx } => {
                 let token = self.token(Responder::ReadIndex(tx));
                 self.engine.handle_read_index(now, token, request);
+                // The follower serves its read only when it knows of the commit.
+                self.work.commit_due = self.work.commit_untold.then_some(now);
             }
             RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
