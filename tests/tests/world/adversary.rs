@@ -143,14 +143,15 @@ impl Run {
     /// The directory of a node is lost that is in no membership, and is not about to be in one.
     fn wipe(&mut self, id: u64) {
         let replica = self.node(id).replica();
+        let names = |payload: &Payload| match payload {
+            Payload::Membership(members) => Some(members.knows(&replica)),
+            Payload::Blank | Payload::Write(_) => None,
+        };
+        // The last membership that a node has applied, and each later one in its log, may be in force.
         let stated = |node: &Node| {
-            let logs = node.disk().submitted.entries.values().chain(node.machine());
-            logs.filter_map(|entry| match &entry.payload {
-                Payload::Membership(members) => Some(members.knows(&replica)),
-                Payload::Blank | Payload::Write(_) => None,
-            })
-            .next_back()
-            .unwrap_or(false)
+            let applied = node.machine().iter().rev().find_map(|entry| names(&entry.payload));
+            let mut later = node.disk().submitted.entries.range(node.machine().len() as u64..);
+            applied == Some(true) || later.any(|(_, entry)| names(&entry.payload) == Some(true))
         };
         if !self.world.nodes().values().any(|node| stated(node)) {
             self.world.wipe(id);
@@ -258,7 +259,9 @@ impl Run {
         }
         let engines = self.world.nodes().values().filter_map(|node| node.engine());
         let states: Vec<_> = engines
-            .map(|engine| (engine.role(), engine.vote(), engine.last_log_id(), engine.applied()))
+            .map(|engine| {
+                (engine.role(), engine.vote(), engine.last_log_id(), engine.applied(), engine.membership())
+            })
             .collect();
         panic!("30 seconds of peace, and no agreement: {states:?}");
     }
