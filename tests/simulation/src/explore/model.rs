@@ -349,6 +349,9 @@ impl Moves<'_> {
         if armed && (first || !begins) {
             self.push(node.id, vec![Step::Due(node.id)], &[Cost::Timeout]);
         }
+        if node.engine().is_some_and(|engine| engine.is_at_rest()) {
+            self.push(node.id, vec![Step::Doubt(node.id)], &[Cost::Doubt]);
+        }
     }
 
     fn of_any(&mut self, node: &Node) {

@@ -36,13 +36,15 @@ pub enum Cost {
     Transfer,
     /// A node is asked to build a snapshot.
     Snapshot,
+    /// A follower at rest is told that its leader may have failed, rightly or not.
+    Doubt,
 }
 
 /// The number of kinds of [`Cost`].
 pub(super) const COSTS: usize = ALL.len();
 
 /// All kinds, in their order.
-const ALL: [Cost; 14] = [
+const ALL: [Cost; 15] = [
     Cost::Timeout,
     Cost::Beat,
     Cost::Sleep,
@@ -57,6 +59,7 @@ const ALL: [Cost; 14] = [
     Cost::Change,
     Cost::Transfer,
     Cost::Snapshot,
+    Cost::Doubt,
 ];
 
 /// The budgets for these kinds. All others are 0.
@@ -87,6 +90,7 @@ impl fmt::Display for Cost {
             Cost::Change => "changes",
             Cost::Transfer => "transfers",
             Cost::Snapshot => "snapshots",
+            Cost::Doubt => "doubts",
         })
     }
 }

@@ -1,7 +1,8 @@
 //! The scopes that are searched, in two sizes.
 
 use super::scope::Cost::{
-    Beat, Crash, Delay, Duplicate, GiveUp, Read, Reorder, Retry, Sleep, Snapshot, Timeout, Transfer, Write,
+    Beat, Crash, Delay, Doubt, Duplicate, GiveUp, Read, Reorder, Retry, Sleep, Snapshot, Timeout, Transfer,
+    Write,
 };
 use super::scope::{NOTHING, Scope, at_most};
 use crate::world::Goal;
@@ -201,4 +202,23 @@ const FULL: &[Scope] = &[
         ..RESUME
     },
     Scope { budgets: at_most(&[(Beat, 1), (Write, 1), (Timeout, 1), (Crash, 1)]), under_way_max: 4, ..REST },
+    Scope {
+        name: "rest-transfer",
+        budgets: at_most(&[(Beat, 1), (Write, 1), (Transfer, 1), (Doubt, 1)]),
+        under_way_max: 5,
+        goals: &[Goal::Transferred, Goal::Committed],
+        ..REST
+    },
+    Scope {
+        name: "rest-link",
+        budgets: at_most(&[(Beat, 1), (Write, 1), (GiveUp, 1), (Doubt, 1), (Timeout, 1)]),
+        under_way_max: 4,
+        ..REST
+    },
+    Scope {
+        name: "rest-doubt",
+        budgets: at_most(&[(Beat, 2), (Write, 1), (Doubt, 1), (Timeout, 1)]),
+        under_way_max: 4,
+        ..REST
+    },
 ];

@@ -59,6 +59,7 @@ impl Interpreter {
             "lease-read" => self.lease_read(rest),
             "seek-election" => self.seek_election(node(rest)?),
             "forget-leader" => self.forget_leader(node(rest)?),
+            "doubt-leader" => self.doubt_leader(node(rest)?),
             "transfer" => self.transfer(rest),
             "member" => self.change(rest),
             "snapshot" => self.snapshot(node(rest)?),
@@ -249,6 +250,11 @@ impl Interpreter {
         if !self.world()?.forget_leader(id) {
             self.printed.push(format!("{id} knows of no other leader"));
         }
+        Ok(())
+    }
+
+    fn doubt_leader(&mut self, id: u64) -> Done {
+        self.world()?.doubt_leader(id);
         Ok(())
     }
 

@@ -25,6 +25,7 @@
 //! | `lease-read 1 r` | the same, but uses the lease if there is one |
 //! | `seek-election 1` | tells node 1 to seek election now, without its timer. All other conditions remain |
 //! | `forget-leader 1` | tells node 1 to forget its leader |
+//! | `doubt-leader 1` | tells node 1 that its leader may have failed, which ends its rest |
 //! | `transfer 1 [to 2]` | tells node 1 to transfer its leadership |
 //! | `member 1 CHANGE [and CHANGE ...] [if CONDITION ...]` | tells node 1 to change the membership |
 //! | `snapshot 1` | tells node 1 to build a snapshot |

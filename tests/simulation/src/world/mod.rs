@@ -384,6 +384,14 @@ impl World {
         forgot
     }
 
+    /// Tells a node that its leader may have failed, which ends its rest.
+    pub fn doubt_leader(&mut self, id: u64) {
+        if let Some(node) = self.running(id) {
+            node.with(|engine, now| engine.doubt_leader(now));
+        }
+        self.settle(id);
+    }
+
     /// Asks a leader to hand over.
     pub fn transfer(&mut self, id: u64, to: Option<u64>) {
         if let Some(node) = self.running(id) {

@@ -48,6 +48,8 @@ pub enum Step {
     Change(u64, MembershipChange<u64, Address>),
     /// Asks a node to campaign.
     SeekElection(u64),
+    /// Tells a node that its leader may have failed.
+    Doubt(u64),
 }
 
 impl World {
@@ -73,6 +75,7 @@ impl World {
             Step::Snapshot(id) => _ = self.snapshot(*id),
             Step::Change(id, change) => self.change(*id, change, &[], false),
             Step::SeekElection(id) => _ = self.trigger_elect(*id),
+            Step::Doubt(id) => self.doubt_leader(*id),
         }
     }
 
@@ -119,6 +122,7 @@ impl fmt::Display for Step {
             Step::Snapshot(id) => write!(f, "snapshot {id}"),
             Step::Change(id, change) => write!(f, "member {id} {}", in_words(change)),
             Step::SeekElection(id) => write!(f, "seek-election {id}"),
+            Step::Doubt(id) => write!(f, "doubt-leader {id}"),
         }
     }
 }
