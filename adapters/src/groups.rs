@@ -77,6 +77,13 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// # Errors
     /// If it could not be made durable.
     async fn clear(&self, group: u64) -> Result<(), StorageError>;
+
+    /// A number for the write that the logs of all groups wait for now, if there is one. Each write has another number. If it stays
+    /// the same for longer than the stall timeout, the node hands over the groups that it leads. This must not block. Default
+    /// `None`: each leader notices a stuck disk only at its own next write.
+    fn unfinished_write(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Where the server of a node's network finds the node's replicas.

@@ -58,6 +58,8 @@ pub struct LogMetrics {
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) rounds: AtomicU64,
+    /// The number of the round that the writer carries out, from 1 on, or 0 between rounds.
+    pub(crate) unfinished: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) moved_bytes: AtomicU64,
     pub(crate) longest_sync_us: AtomicU64,
@@ -183,6 +185,12 @@ impl<C: RaftTypeConfig> LogStore<C> {
             moved_bytes: counters.moved_bytes.load(Relaxed),
             longest_sync: Duration::from_micros(counters.longest_sync_us.load(Relaxed)),
         }
+    }
+
+    /// The number of the round that is being written, waits for room, or has failed. While it stays the same, no write of any group
+    /// becomes durable.
+    pub fn unfinished_round(&self) -> Option<u64> {
+        Some(self.handle.shared.counters.unfinished.load(Relaxed)).filter(|number| *number > 0)
     }
 
     /// Why the store has stopped writing, if it has. Only opening it again helps.

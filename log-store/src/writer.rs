@@ -43,7 +43,9 @@ pub(crate) struct Moved<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Writer<C> {
     /// Runs until the store is closed.
     pub(crate) fn run(mut self) {
-        while let Some(submissions) = self.shared.queue.take() {
+        for number in 1.. {
+            let Some(submissions) = self.shared.queue.take() else { return };
+            self.shared.counters.unfinished.store(number, Relaxed);
             let (mut work, mut completions) = (Vec::with_capacity(submissions.len()), Vec::new());
             for Submission { group, work: one, flushed } in submissions {
                 completions.extend(flushed.map(|flushed| (work.len(), flushed)));
@@ -57,7 +59,9 @@ impl<C: RaftTypeConfig> Writer<C> {
                 ))
             });
             drop(work);
-            let failed = result.is_err();
+            if result.is_ok() {
+                self.shared.counters.unfinished.store(0, Relaxed);
+            }
             complete(completions.into_iter().map(|(nth, flushed)| {
                 let refused = |refused: &Refused| refused.get(&nth).cloned().map_or(Ok(()), Err);
                 (flushed, result.as_ref().map_err(Clone::clone).and_then(refused))
@@ -67,8 +71,6 @@ impl<C: RaftTypeConfig> Writer<C> {
                 tracing::error!(%cause, "the log has failed and stops writing");
                 let later = self.shared.queue.fail(&cause);
                 complete(later.into_iter().filter_map(|later| Some((later.flushed?, Err(cause.clone())))));
-            }
-            if failed {
                 return;
             }
         }

@@ -22,18 +22,24 @@ struct Inner {
 #[derive(Default)]
 struct State {
     groups: BTreeSet<u64>,
+    /// How many rounds of upkeep are under way.
+    rounds: usize,
     stopped: bool,
 }
 
 /// A change under way. It ends when this is dropped.
 pub(crate) struct Change {
     changes: Changes,
-    group: u64,
+    /// `None`: a round of upkeep.
+    group: Option<u64>,
 }
 
 impl Drop for Change {
     fn drop(&mut self) {
-        self.changes.state().groups.remove(&self.group);
+        match self.group {
+            Some(group) => _ = self.changes.state().groups.remove(&group),
+            None => self.changes.state().rounds -= 1,
+        }
         self.changes.0.changed.notify_waiters();
     }
 }
@@ -52,7 +58,17 @@ impl Changes {
         if !state.groups.insert(group) {
             return Err(GroupError::Busy { group });
         }
-        Ok(Change { changes: self.clone(), group })
+        Ok(Change { changes: self.clone(), group: Some(group) })
+    }
+
+    /// Begins a round of upkeep, unless the changes are stopped. It counts as a change, of no particular group.
+    pub(crate) fn begin_round(&self) -> Option<Change> {
+        let mut state = self.state();
+        if state.stopped {
+            return None;
+        }
+        state.rounds += 1;
+        Some(Change { changes: self.clone(), group: None })
     }
 
     /// From now on, no change begins.
@@ -72,7 +88,7 @@ impl Changes {
 
     /// Waits until no change is under way.
     pub(crate) async fn all_ended(&self) {
-        self.wait_until(|state| state.groups.is_empty()).await;
+        self.wait_until(|state| state.groups.is_empty() && state.rounds == 0).await;
     }
 
     async fn wait_until(&self, reached: impl Fn(&State) -> bool) {

@@ -105,7 +105,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         .await;
     }
 
-    fn question(
+    pub(crate) fn question(
         &self,
         group: u64,
         group_id: Option<ClusterId>,

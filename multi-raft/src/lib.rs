@@ -49,6 +49,8 @@
 //! }
 //! ```
 //!
+//! If all nodes know the list of members, each can call [`MultiRaft::create`] with it instead.
+//!
 //! # Rules
 //!
 //! - **A replica is created only by a call on its own node,** never by a message. So a message that comes late cannot
@@ -65,15 +67,16 @@
 //! the nodes watch each other: each asks the nodes that lead its groups once a second whether they run. If one does not answer, was
 //! started again, or does not lead a group any more, the replicas that followed it there campaign as usual. An idle group has no
 //! task and no open stream to other replicas. Any call or message for it wakes it. A leader sleeps too while the node of a
-//! follower is down, and is woken when that node answers again.
+//! follower is down, and is woken when that node answers again. If the disk of a node finishes no write within the stall timeout, the
+//! node hands over the groups that it leads.
 //!
 //! # Layout
 //!
-//! - `multi`: [`MultiRaft`] and its calls.
+//! - `multi`: [`MultiRaft`] and its calls. `creation`: a new group from a list of nodes.
 //! - `replica`: one running replica. `arrival`: how it becomes a member. `identity`: what is stored of it.
 //! - `changes`: which groups are being created, left or destroyed.
 //! - `requests`: how a node asks others to join, to leave and to destroy a group, and how it answers.
-//! - `leaders`: spreads the leaders over the nodes.
+//! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
 //! - [`place`]: which nodes should have which groups.
 //! - `survey`: which groups need which upkeep.
 //! - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
@@ -82,6 +85,7 @@
 
 mod arrival;
 mod changes;
+mod creation;
 mod error;
 mod farewell;
 mod identity;
@@ -90,6 +94,7 @@ mod multi;
 mod placement;
 mod replica;
 mod requests;
+mod stuck_disk;
 mod survey;
 mod upkeep;
 mod watch;

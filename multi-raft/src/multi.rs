@@ -21,14 +21,14 @@ use crate::farewell::Farewell;
 use crate::replica::{Arriving, Running, Standing};
 use crate::requests::Desk;
 use crate::survey::Survey;
-use crate::{GroupError, MultiError, upkeep};
+use crate::{GroupError, MultiError, stuck_disk, upkeep};
 
 /// The group that a node has without this crate.
 pub(crate) const OWN_GROUP: u64 = 0;
 /// How long an idle group rests.
 pub const REST_MS: u64 = 240_000;
-/// How many replicas are started or stopped at the same time.
-const AT_ONCE: usize = 64;
+/// How many replicas are started, stopped or handed over at the same time.
+pub(crate) const AT_ONCE: usize = 64;
 
 /// Makes the state machine of a group. It is given the group and the place for its snapshots.
 pub type StateMachines<C> =
@@ -198,6 +198,8 @@ pub(crate) struct Inner<C: RaftTypeConfig> {
     pub(crate) sleepers: Sleepers,
     /// Whether a task asks the members of groups with which this node has lost touch.
     pub(crate) asks_members: AtomicBool,
+    /// Whether a write of the store has taken longer than the stall timeout, and is still not finished.
+    pub(crate) disk_is_stuck: AtomicBool,
     /// Shared by all replicas that are members.
     pub(crate) arrived: Arc<Arriving>,
     groups: Mutex<Groups<C>>,
@@ -427,8 +429,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         let process = parts.store.draw()?;
         let (changes, groups) = (Changes::default(), Mutex::new(groups));
         let sleepers = Sleepers::with_campaigns(parts.env.clone(), parts.campaigns_at_once);
-        let (asks_members, arrived) = (AtomicBool::new(false), Arriving::done());
-        let inner = Arc::new(Inner { parts, process, changes, sleepers, asks_members, arrived, groups });
+        let ((asks_members, disk_is_stuck), arrived) = (Default::default(), Arriving::done());
+        let inner = Arc::new(Inner {
+            parts,
+            process,
+            changes,
+            sleepers,
+            asks_members,
+            disk_is_stuck,
+            arrived,
+            groups,
+        });
         for_each(records, |(group, record)| {
             let inner = inner.clone();
             async move { inner.restart(group, record).await }
@@ -436,10 +447,11 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         .await;
         inner.parts.mailboxes.answer_by(Arc::new(Desk(Arc::downgrade(&inner))));
         upkeep::spawn(&inner);
+        stuck_disk::spawn(&inner);
         Ok(Self { inner })
     }
 
-    fn may_have(&self, group: u64) -> Result<(), GroupError> {
+    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
         let groups = self.inner.lock();
         match group {
             OWN_GROUP => Err(GroupError::Reserved),

@@ -100,6 +100,10 @@ impl<C: RaftTypeConfig> Inner<C> {
             ));
         }
         if let GroupQuestion::Alive { led } = request.question {
+            // A node that names no group asks whether it should wake its leaders. Their messages would only pile up here.
+            if led.is_empty() && self.disk_is_stuck.load(Ordering::Relaxed) {
+                return GroupReply::NotNow { reason: format!("the disk of node {me} is stuck") };
+            }
             return GroupReply::Alive { process: self.process, not_led: self.not_led(led) };
         }
         if request.from.node_id == me {

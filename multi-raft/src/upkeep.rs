@@ -2,19 +2,20 @@
 //! of destroyed groups.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
 use futures::{StreamExt, stream};
 use openraft_adapters::{
-    GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupStage, LogIdOf, RaftTypeConfig,
+    Env, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupStage, LogIdOf, RaftTypeConfig,
 };
 use openraft_engine::{ClusterId, Replica, StoreId};
 
 use crate::GroupError;
+use crate::changes::Change;
 use crate::leaders::Leading;
-use crate::multi::{Inner, OWN_GROUP};
+use crate::multi::Inner;
 use crate::replica::Running;
 use crate::watch::Watched;
 
@@ -30,6 +31,21 @@ const TOLD_WITHIN: Duration = Duration::from_secs(2);
 const RAISED_AT_ONCE: usize = 64;
 const RAISED_WITHIN: Duration = Duration::from_secs(2);
 
+/// A round of upkeep. A shutdown waits until it is dropped, and so uses the store no more.
+pub(crate) struct Round<C: RaftTypeConfig> {
+    pub(crate) inner: Arc<Inner<C>>,
+    _change: Change,
+}
+
+impl<C: RaftTypeConfig> Round<C> {
+    /// Waits for the next round. `None` if the groups were shut down or dropped.
+    pub(crate) async fn next(groups: &Weak<Inner<C>>, env: &Env) -> Option<Self> {
+        env.sleep(INTERVAL).await;
+        let inner = groups.upgrade()?;
+        Some(Self { _change: inner.changes.begin_round()?, inner })
+    }
+}
+
 /// Starts the task. It ends when the groups are dropped.
 pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
     let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
@@ -38,25 +54,20 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
         // Groups whose leader may have failed lately.
         let mut doubted = BTreeSet::new();
         for round in 0_u64.. {
-            env.sleep(INTERVAL).await;
-            let Some(inner) = weak.upgrade() else { return };
-            let changes = inner.changes.clone();
-            // So a shutdown waits until this round uses the store no more.
-            let Ok(_round) = changes.begin(OWN_GROUP) else { return };
-            let (watched, leading, doubted) = (&mut watched, &mut leading, &mut doubted);
-            let work = async move {
+            let Some(Round { inner, .. }) = &Round::next(&weak, &env).await else { return };
+            let work = async {
                 inner.end_removed().await;
-                doubted.extend(watched.look(&inner).await);
+                doubted.extend(watched.look(inner).await);
                 if round % TELL_EVERY == 0 {
                     inner.tell_of_destroyed().await;
-                    inner.look_after_ends(doubted);
+                    inner.look_after_ends(&mut doubted);
                     inner.raise_versions().await;
                 }
                 if round % SPREAD_EVERY == 0 && inner.parts.spread_leaders {
-                    leading.spread(&inner).await;
+                    leading.spread(inner).await;
                 }
             };
-            if changes.until_stopped(work).await.is_err() {
+            if inner.changes.until_stopped(work).await.is_err() {
                 return;
             }
         }

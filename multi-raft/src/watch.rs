@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
-use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, RaftTypeConfig};
+use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig};
 use openraft_engine::{Replica, StoreId};
 
-use crate::multi::Inner;
+use crate::multi::{Inner, OWN_GROUP};
 use crate::survey::Neighbour;
 
 /// How long a node may take to answer.
@@ -52,13 +52,8 @@ impl<C: RaftTypeConfig> Watched<C> {
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
         let asked = survey.neighbours.iter().map(|(id, neighbour)| {
             let led = in_turn(&neighbour.leads, &mut self.0.entry(*id).or_default().next_named).to_vec();
-            let request = GroupRequest {
-                group: 0,
-                group_id: None,
-                from: Replica { node_id: inner.parts.node_id, store_id: StoreId(0) },
-                cluster_name: inner.parts.cluster_name.clone(),
-                question: GroupQuestion::Alive { led },
-            };
+            let me = Replica { node_id: inner.parts.node_id, store_id: StoreId(0) };
+            let request = inner.question(OWN_GROUP, None, me, GroupQuestion::Alive { led });
             async move {
                 let answer = inner.parts.network.ask_about_group(&neighbour.address, request);
                 (*id, neighbour, inner.parts.env.timeout(ANSWER_WITHIN, answer).await)
@@ -82,7 +77,7 @@ impl<C: RaftTypeConfig> Watched<C> {
                 }
                 _ => {
                     known.misses += 1;
-                    if known.misses == MISSES {
+                    if known.misses == MISSES && !groups.is_empty() {
                         tracing::info!(node = %id, groups = groups.len(), "a node does not answer: others are to lead its groups");
                     }
                     if known.misses >= MISSES {

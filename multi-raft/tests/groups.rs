@@ -34,8 +34,8 @@ fn address(id: u64) -> BasicNode {
 }
 
 /// Stores that take a second to remove the data of the group 7. The log of the group 99 is on a disk of its own, which writes
-/// only when it is told to.
-struct Slow(Arc<MemGroups<Types>>, MemDisk<Types>);
+/// only when it is told to. Only node 1 has that disk: see the last field.
+struct Slow(Arc<MemGroups<Types>>, MemDisk<Types>, bool);
 
 #[async_trait::async_trait]
 impl GroupStore<Types> for Slow {
@@ -52,7 +52,7 @@ impl GroupStore<Types> for Slow {
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<Types>> {
-        if group == 99 { self.1.open() } else { self.0.log(group) }
+        if group == 99 && self.2 { self.1.open() } else { self.0.log(group) }
     }
 
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<Types>> {
@@ -64,6 +64,10 @@ impl GroupStore<Types> for Slow {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         self.0.clear(group).await
+    }
+
+    fn unfinished_write(&self) -> Option<u64> {
+        (self.2 && self.1.unflushed() > 0).then_some(1)
     }
 }
 
@@ -86,7 +90,7 @@ impl Cluster {
         let mut parts = MultiParts::new(
             id,
             address(id),
-            Arc::new(Slow(disk, self.own_disk.clone())),
+            Arc::new(Slow(disk, self.own_disk.clone(), id == 1)),
             network,
             self.router.mailboxes(id, address(id)),
             Box::new(|_, _| Box::new(MemStateMachine::<Types, Sum>::new())),
@@ -553,12 +557,12 @@ async fn idle_groups_exchange_next_to_nothing_and_get_another_leader_soon_if_the
     drop(dead);
 }
 
-/// Counts the messages of replicas to node 3, and loses all messages to it.
+/// Counts the messages between the replicas of node 3 and the others, and loses all messages of this node.
 struct ThirdIsDown(Count);
 
 impl Faults<u64> for ThirdIsDown {
     fn fate(&mut self, message: &Transit<u64>) -> Fate {
-        if message.to != 3 {
+        if message.to != 3 && message.from != 3 {
             return Fate::Deliver;
         }
         self.0.fate(message);
@@ -634,4 +638,80 @@ async fn writes_to_many_groups_send_few_notices_of_commits_and_followers_still_l
     for (_, follower) in &groups {
         assert_eq!(follower.metrics().borrow().applied, Some(read));
     }
+}
+
+/// Group 99 with all nodes as voters, at rest. Node 1 leads it, and its disk completes no further write.
+async fn on_a_disk_that_gets_stuck() -> (Cluster, [Node; 3]) {
+    let mut cluster = Cluster { own_disk: MemDisk::held(), ..Cluster::default() };
+    let nodes = cluster.start_three().await;
+    let flushes = async {
+        loop {
+            cluster.own_disk.submitted().await;
+            cluster.own_disk.flush_all();
+        }
+    };
+    let creating = async {
+        futures::future::try_join_all(nodes.iter().map(|node| node.create(99, list()))).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    };
+    tokio::select! { () = flushes => {}, () = creating => {} }
+    assert_eq!(known_leader(&nodes[1], 99), Some(1));
+    (cluster, nodes)
+}
+
+fn list() -> BTreeMap<u64, BasicNode> {
+    (1..=3).map(|id| (id, address(id))).collect()
+}
+
+fn known_leader(node: &Node, group: u64) -> Option<u64> {
+    node.group(group).unwrap().metrics().borrow().current_leader
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_disk_is_stuck_hands_over_idle_groups_before_anybody_writes_to_them() {
+    let (_cluster, nodes) = on_a_disk_that_gets_stuck().await;
+    seven(&nodes).await;
+    nodes[0].lead(8).await.unwrap();
+    nodes[1].join(8, vec![address(1)]).await.unwrap();
+    let stuck = nodes[0].group(99).unwrap();
+    tokio::spawn(async move { stuck.client_write(1).await });
+    tokio::time::sleep(Duration::from_secs(9)).await;
+    assert_eq!(known_leader(&nodes[1], 7), Some(1), "the disk may only be slow");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(matches!(known_leader(&nodes[1], 7), Some(2 | 3)));
+    assert_eq!(known_leader(&nodes[1], 8), Some(1), "its other voter could not win alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_gets_another_leader_if_its_core_has_failed_while_the_node_answers() {
+    let (cluster, nodes) = on_a_disk_that_gets_stuck().await;
+    cluster.own_disk.fail("broken");
+    nodes[0].group(99).unwrap().client_write(1).await.unwrap_err();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(matches!(known_leader(&nodes[1], 99), Some(2 | 3)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_create_a_group_from_one_list_and_one_that_lost_its_disk_creates_no_second() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let unlisted = nodes[0].create(6, [(2, address(2))].into()).await.unwrap_err();
+    assert!(unlisted.to_string().contains("node 1 is not in the list"), "{unlisted}");
+    let created = futures::future::try_join_all(nodes.iter().rev().map(|node| node.create(6, list())));
+    let created = created.await.unwrap();
+    assert!(created.iter().all(|raft| raft.metrics().borrow().membership.membership.voter_ids().len() == 3));
+    assert_eq!(write(&created[2], 5).await, 5);
+    assert_eq!(nodes[0].create(6, list()).await.unwrap().replica(), created[2].replica());
+
+    let [first, second, third] = nodes;
+    cluster.stop(1, first).await;
+    cluster.disks.insert(1, MemGroups::new(11));
+    let wiped = cluster.start(1).await;
+    cluster.router.isolate(1);
+    tokio::time::timeout(Duration::from_secs(30), wiped.create(6, list())).await.unwrap_err();
+    assert!(wiped.groups().is_empty(), "the others may have the group");
+    cluster.router.heal();
+    let refused = wiped.create(6, list()).await;
+    assert!(matches!(refused, Err(GroupError::Refused { .. })), "its old replica is a member: {refused:?}");
+    assert_eq!(write(&leader(&[&second, &third], 6).await, 1).await, 6);
 }

@@ -47,4 +47,8 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         self.handle.logs.remove(group).await?;
         SledStore::snapshots(self, group).remove_all().await
     }
+
+    fn unfinished_write(&self) -> Option<u64> {
+        self.handle.logs.unfinished_round()
+    }
 }

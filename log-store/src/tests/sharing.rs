@@ -63,3 +63,14 @@ fn a_read_during_which_the_log_is_replaced_returns_the_new_one() {
     model.change(&Work::Append(found));
     assert!(model == expected, "{:?}", model.entries.iter().map(|(log_id, _)| log_id).collect::<Vec<_>>());
 }
+
+#[tokio::test]
+async fn a_round_is_unfinished_unless_it_has_become_durable() {
+    let disk = MemoryDisk::new(4);
+    let store = open(&disk);
+    flushed(|io| store.log(1).append(entries(1, 0..1, 10), io)).await.unwrap();
+    assert_eq!(store.unfinished_round(), None);
+    disk.power_for(0);
+    flushed(|io| store.log(1).append(entries(1, 1..2, 10), io)).await.unwrap_err();
+    assert_eq!(store.unfinished_round(), Some(2));
+}
