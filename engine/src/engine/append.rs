@@ -151,7 +151,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.leader_forgotten = false;
         // Whoever was removed is spoken to no more.
         self.state.removed = false;
-        self.look(now);
+        self.update_watches(now);
         self.timing.election = None;
         if self.is_voter() {
             self.timing.arm_first_election(&self.config, now);

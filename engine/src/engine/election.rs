@@ -96,7 +96,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.timing.election = self.timing.promise_end;
             return None;
         }
-        self.look(now);
+        self.update_watches(now);
         if self.stalled(now).is_some() {
             // With this disk or state machine, it could not work as leader.
             return None;

@@ -176,7 +176,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.rest_is_over(now);
         let heard = self.quorum_heard_at(now);
-        self.look(now);
+        self.update_watches(now);
         if now.since(heard) > self.config.election_timeout_max {
             return self.step_down(now, StepDown::NoQuorum);
         }

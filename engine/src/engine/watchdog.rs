@@ -120,7 +120,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Notes how far everything is that is watched.
-    pub(super) fn look(&mut self, now: Timestamp) {
+    pub(super) fn update_watches(&mut self, now: Timestamp) {
         let (state, timing) = (&self.state, &mut self.timing);
         timing.flush_watch.update(now, state.lane.flushed(), state.lane.submitted());
         timing.apply_watch.update(now, state.applied.next_index(), state.apply_ordered.next_index());

@@ -117,6 +117,14 @@ pub const CHECKS: &[Check] = &[
         searches: false,
     },
     Check {
+        name: "core",
+        what: "unit tests of `openraft-core`, and clusters in memory on virtual time (`tests/tests/clusters`)",
+        runs: &["openraft-core/"],
+        programs: &[unit("openraft-core", &[]), test(TESTS, "clusters", &[])],
+        limit: Duration::from_secs(120),
+        searches: false,
+    },
+    Check {
         name: "adapters",
         what: "unit tests of `adapters`: client sessions, and the adapters in memory",
         runs: &["adapters/"],

@@ -249,3 +249,42 @@ fn a_rest_that_nobody_renews_ends() {
     node.deadline();
     assert_eq!(node.engine.role(), ServerState::Candidate);
 }
+
+#[test]
+fn a_follower_that_answers_again_ends_the_rest_and_must_agree_to_the_next_one() {
+    let mut node = resting_leader();
+    let mut away = node.report_of(3, None, 0);
+    away.reachable = false;
+    node.engine.handle_replication_report(node.now, away);
+    assert!(node.engine.is_at_rest());
+    answer(&mut node, 3, PROMISE);
+    assert_eq!(node.engine.next_deadline(), Some(node.now));
+    assert!(beats(&node.deadline()));
+    let agreed = node.engine.heartbeat_promise() - REST + PROMISE;
+    answer(&mut node, 2, agreed);
+    assert!(!node.engine.is_resting());
+}
+
+#[test]
+fn a_sleep_keeps_the_position_and_what_a_failed_transfer_has_released() {
+    let mut node = idle_leader();
+    node.engine.transfer_leader(node.now, 1, Some(2));
+    node.run();
+    until_it_asks(&mut node);
+    let position = node.position();
+    node.engine.shrink();
+    node.engine.trigger_heartbeat(node.now);
+    node.run();
+    assert_eq!(node.position(), position + 1, "a late answer must not confirm a new read");
+    answer(&mut node, 3, PROMISE);
+    assert!(!node.engine.has_lease(node.now), "node 2 may still campaign, with the vote of node 3");
+}
+
+#[test]
+fn a_follower_does_not_rest_on_another_entry_at_the_committed_index() {
+    let mut node = follower();
+    let last = node.engine.last_log_id().unwrap();
+    ask(&mut node, Some(LogId::new(last.leader_id.term, last.leader_id.node_id + 1, last.index)));
+    assert!(!node.engine.is_at_rest());
+    assert!(node.engine.committed() < Some(last));
+}
