@@ -1,4 +1,4 @@
-//! Orders: what only a leader carries out, for its own application or for another node, and what may come of it.
+//! Orders, which only a leader carries out, for its own application or for another node; and their outcomes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,25 +43,25 @@ pub(crate) fn removal(id: u64) -> MembershipChange<u64, BasicNode> {
 }
 
 impl<D> Order<D> {
-    /// Whether carrying it out twice does no more than once, so that it may be given again when its fate is not known.
+    /// Whether the order is idempotent, so that it may be sent again if its outcome is unknown.
     pub(crate) fn is_repeatable(&self) -> bool {
         // A second request to open a session might open it again after it has expired.
         !matches!(self, Self::Write(_) | Self::OpenSession(_))
     }
 }
 
-/// What came of an order, at the node that was to carry it out.
+/// The outcome of an order on the node that received it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    /// It is carried out; the answer in postcard.
+    /// It was carried out. Contains the answer, encoded with postcard.
     Done(Vec<u8>),
-    /// Certainly not proposed; somebody else may take it, or this node later.
+    /// Certainly not proposed. Another node may accept it, or this one later.
     NotTaken(String),
-    /// Certainly not proposed, because too much is on its way: to be asked again after a pause, and not at once.
+    /// Certainly not proposed, because the leader is overloaded. The caller should pause before it tries again.
     Overloaded(String),
     /// Certainly not proposed, and asking again does not help.
     Refused(String),
-    /// It may yet take effect.
+    /// The outcome is unknown: the order may still take effect.
     Unknown(String),
     /// A write in a client session, which was not executed because of the session.
     NotInSession(SessionError),

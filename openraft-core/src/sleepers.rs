@@ -1,9 +1,8 @@
 //! `Sleepers`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands of idle groups.
 //!
-//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `Sleepers` then keeps its
-//! engine unchanged, and drops only empty buffers and the tasks of its followers.
-//! The core's [`Inbox`](crate::inbox::Inbox) knows where it is. The next message or deadline
-//! wakes the core: it gets a task again, and continues.
+//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `Sleepers` then
+//! keeps its engine, and drops only empty buffers and the tasks of its followers. The core's [`Inbox`](crate::inbox::Inbox)
+//! knows where it is. The next message or deadline wakes the core: it gets a task again, and continues.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! Carrying out the engine's commands: each lane in order, and what a turn gathers submitted at its end.
+//! Carries out the engine's commands, in order within each lane. The appends and applies of a turn are submitted together
+//! at its end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,8 +112,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(accepted)
     }
 
-    /// After every call of the engine that ordered something or has applied something, so that no leadership is missed that
-    /// comes and goes within a turn, and at a turn's end.
+    /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or applied something,
+    /// and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn tell_hooks(&mut self) {
         let standing = Standing::of(&self.engine);
         if standing != self.work.standing {
@@ -121,7 +122,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Entries become part of the log in memory, and of this turn's submission.
+    /// Adds entries to the tail, and to the batch that this turn submits to the log store.
     fn append(&mut self, io: u64, entries: EntryRange<C>) {
         self.tail.push(entries.clone());
         match &mut self.work.append {
@@ -158,7 +159,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)?;
         self.repair(now)?;
         while self.submit_append() | self.submit_apply()? {
-            // A store and a state machine in memory are done by now: what follows from that needs no turn of its own.
+            // A store or a state machine in memory has already finished. Its result is handled in this turn.
             self.inbox.take(&mut self.work.taken);
             self.handle_notifications(now)?;
             self.repair(now)?;
@@ -217,7 +218,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// One slot written for each follower.
+    /// Passes the leader's state to the task of each follower.
     fn tell_followers(&self, replicate: Replicate) {
         for replication in self.work.replications.values() {
             replication.handle.ask_promise(self.engine.heartbeat_promise());
@@ -283,7 +284,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             inbox,
             outbox: outbox.clone(),
             wake: Arc::new(move || {
-                // After the core's end nobody counts it.
+                // Sending fails only if the core has ended.
                 let _ = inbox_of_core.send(RaftMsg::UpdateReplicationMatched { target: id, session });
             }),
         });
@@ -312,7 +313,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         network
     }
 
-    /// Whether it was accepted shows in what follows: the target's vote request, or nothing until the deadline.
+    /// Tells the target of a transfer to campaign. Its answer is only logged: the engine waits for the target's vote
+    /// request, or for the deadline of the transfer.
     fn send_timeout_now(&mut self, to: C::NodeId, node: &C::Node, request: TimeoutNowRequest<C::NodeId>) {
         let network = self.network(to, node);
         let within = Duration::from_millis(self.config.election_timeout_min_ms);
@@ -331,16 +333,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         });
     }
 
-    /// A task for each request, so that a slow voter holds up nobody.
+    /// Sends a vote request on a task of its own, so that a slow voter does not delay the others.
     fn send_vote(&mut self, to: C::NodeId, node: &C::Node, request: VoteRequest<C::NodeId>) {
         let network = self.network(to, node);
         let inbox = self.inbox.clone();
         let within = Duration::from_millis(self.config.election_timeout_min_ms);
         self.env.spawn("vote", async move {
             match network.vote(request, within).await {
-                // Whoever answers for another node is not believed.
+                // Only an answer from the node that was asked counts.
                 Ok(reply) if reply.from.node_id == to => {
-                    // After the core's end nobody campaigns.
+                    // Sending fails only if the core has ended.
                     let _ = inbox.send(RaftMsg::VoteReplied { asked: request.vote, reply });
                 }
                 Ok(reply) => {

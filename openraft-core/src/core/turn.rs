@@ -21,13 +21,13 @@ const LONG_PAUSE: Duration = Duration::from_secs(10);
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// One turn. Messages go before writes, so that a write meets the newest view of who leads.
+    /// One turn. Messages are handled before writes, because they may change who leads.
     pub(super) async fn turn(&mut self) -> Result<(), End> {
         self.take_work().await?;
         if !self.gathers() {
             self.let_others_write().await;
         }
-        // After the last message was taken: nothing below is older than this.
+        // Read after the last message was taken, so that none of them arrived later than `now`.
         let now = self.env.now();
         self.handle_notifications(now)?;
         for _ in 0..self.config.turn_messages {
@@ -50,8 +50,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.stop_if_drained(now)?)
     }
 
-    /// Whether something is left of what was taken for earlier turns. While leadership is handed over writes wait in
-    /// their queue: the next leader, or this one, will say.
+    /// Whether earlier turns have left messages or writes to handle. During a leader transfer, writes stay in their queue
+    /// until it is known who leads.
     fn has_work(&self) -> bool {
         let taken = &self.work.taken;
         let writes = !taken.writes.is_empty() && !self.engine.holds_proposals() && !self.gathers();
@@ -81,7 +81,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (inbox, work) = (&self.inbox, &mut self.work);
         let mut turned_at = Some(work.turned_at);
         poll_fn(|context| {
-            // Only now is it certain that nothing has woken the core since.
+            // The time of the last turn is exact only at the first poll.
             let turned_at = turned_at.take();
             // A core that always finds work lets others run now and then.
             let busy = ready!(coop::poll_proceed(context));
@@ -105,7 +105,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Err(End::Idle(pause))
     }
 
-    /// A node may have thousands of idle groups.
+    /// Frees the empty buffers, because a node may have thousands of idle groups.
     fn give_back_buffers(&mut self) {
         self.inbox.shrink();
         self.work.stopwatch.stop();
@@ -118,7 +118,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Sees to it that the core is woken at its nearest deadline, and returns that.
+    /// Sets the timer to the core's nearest deadline, and returns that deadline.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
         let gathers_until = self.gathers_until();
         let work = &mut self.work;
@@ -158,7 +158,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 self.work.journeys.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
-                // By this a leadership may be gained, which orders nothing.
+                // The hooks must learn when the leader has applied its first entry, although the engine orders nothing
+                // then.
                 self.tell_hooks();
             }
             Notification::StateHashed { own } => {
@@ -210,7 +211,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let token = self.token(Responder::Heartbeat(tx));
                 let (vote, leader, state_hash) = (request.vote, request.from.node_id, request.state_hash);
                 self.engine.handle_heartbeat(now, token, request);
-                // Believed only of the leader that this node follows.
+                // Compare only with the hash of the leader that this node follows.
                 if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
                     let mismatch = self.work.state_hashes.note_leaders(leader, leaders);
                     self.alarm(mismatch);
@@ -299,10 +300,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Where all that a follower holds waits for its leader to decide, only the leader's next entries can free it, by
-    /// committing it or by taking its place: a deposed leader full of undecided writes would be busy for ever. What is
-    /// flushed of it gives way, and is read back from the log store should it be applied. While the state machine or
-    /// the disk has work to do, room comes by itself.
+    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only the leader's
+    /// next entries can commit or replace them, and there is no room for those. So the flushed entries no longer count in
+    /// the budget; if they are applied later, they are read from the log store. This is not needed while the disk or the
+    /// state machine has work, because its end frees memory.
     fn make_room(&self) {
         let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
         if let Some(flushed) = self.engine.flushed().filter(|_| undecided) {
@@ -331,7 +332,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// A state machine that is not deterministic is its author's to find; the node goes on.
+    /// Logs that two state machines differ. The node continues: only the author of the application can tell which is right.
     fn alarm(&self, mismatch: Option<StateHashMismatch<C>>) {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
@@ -341,7 +342,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Once nothing is under way that somebody waits for, or the time is over, a stopping node is stopped.
+    /// Ends a node that is shutting down, as soon as no write and no transfer is under way, or at its deadline.
     fn stop_if_drained(&mut self, now: Timestamp) -> Result<(), Fatal> {
         let Some(deadline) = self.work.stopping else { return Ok(()) };
         let handed_over = !self.engine.holds_proposals();
