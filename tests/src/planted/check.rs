@@ -50,6 +50,7 @@ const READS_THE_SOURCE: &str = "every_call_that_changes_the_engine";
 /// The packages of the protocol, and the directories of their code.
 const ENGINE: &str = "openraft-engine";
 const REPLICATION: &str = "openraft-replication";
+const CORE: &str = "openraft-core";
 const TESTS: &str = "openraft-tests";
 const PROTOCOL: &[&str] = &["engine/", "replication/", "openraft-core/"];
 
@@ -120,7 +121,7 @@ pub const CHECKS: &[Check] = &[
         name: "core",
         what: "unit tests of `openraft-core`, and clusters in memory on virtual time (`tests/tests/clusters`)",
         runs: &["openraft-core/"],
-        programs: &[unit("openraft-core", &[]), test(TESTS, "clusters", &[])],
+        programs: &[unit(CORE, &[]), test(TESTS, "clusters", &[])],
         limit: Duration::from_secs(120),
         searches: false,
     },
@@ -262,7 +263,8 @@ pub struct Executable {
 
 /// Packages that are named together whenever one of them is built, so that cargo builds what they have in common with the
 /// same features, once.
-const BUILT_TOGETHER: &[&[&str]] = &[&[ENGINE, ADAPTERS, REPLICATION, TESTS], &[MULTI], &[LOG, SLED, HTTP]];
+const BUILT_TOGETHER: &[&[&str]] =
+    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP]];
 
 /// Cargo builds the programs of a package, with the same features, along with the tests that it has in files of their
 /// own. This is one such test.
