@@ -30,6 +30,9 @@ fn removing_the_live_follower_while_the_other_is_dead_is_refused_unless_forced()
     // With the flag the change begins, and the service waits for the dead node.
     let forced = cluster.client_of(&running, "member remove", &["--force", &live]);
     assert_refused(&forced, 3, &["raft-kv: outcome unknown"]);
+    // The leader may have stepped down before it sent the entry. If the live follower won the next election, the change
+    // would then be lost, which an unknown outcome allows.
+    cluster.kill_at_once(&[others[0]]);
     cluster.start_node(dead);
     let remaining = format!("{},{}", cluster.address(leader), cluster.address(dead));
     eventually("the removal to be finished", || {
