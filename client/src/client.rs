@@ -35,6 +35,15 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Pauses, and returns whether there is still time for another attempt. One that began just before `end` would time out, and
+/// so hide the reason for which the earlier ones have failed.
+async fn pause_before_retry(end: Instant) -> bool {
+    if Instant::now() + PAUSE < end {
+        sleep(PAUSE).await;
+    }
+    Instant::now() + PAUSE < end
+}
+
 /// Uses an application from a process that is no node of its cluster. The nodes must have been
 /// built with `serve_clients()`.
 ///
@@ -254,10 +263,9 @@ impl<A: App> Client<A> {
                 }
                 Err(error) => return Err(error),
             };
-            if Instant::now() + PAUSE >= end {
+            if !pause_before_retry(end).await {
                 return Err(WriteError::NotWritten { reason });
             }
-            sleep(PAUSE).await;
         }
     }
 
@@ -284,10 +292,9 @@ impl<A: App> Client<A> {
                     error => return Err(error),
                 },
             };
-            if Instant::now() + PAUSE >= end {
+            if !pause_before_retry(end).await {
                 return Err(WriteError::NotWritten { reason });
             }
-            sleep(PAUSE).await;
         }
     }
 
@@ -324,10 +331,9 @@ impl<A: App> Client<A> {
                     _ => return Err(refused(message)),
                 },
             };
-            if Instant::now() + PAUSE >= end {
+            if !pause_before_retry(end).await {
                 return Err(ReadError::NotConfirmed { within: self.within, reason });
             }
-            sleep(PAUSE).await;
         }
     }
 

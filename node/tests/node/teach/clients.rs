@@ -77,11 +77,14 @@ async fn a_client_says_why_it_has_no_answer() {
     let error = client(&[]).write("word".to_owned()).await.unwrap_err().to_string();
     assert!(error.contains("no address"), "{error}");
     // It goes on to one that answers.
-    assert_eq!(soon(client(&[&nobody, &other, &list[0].1]).write("word".to_owned())).await, Ok(1));
+    assert_eq!(
+        soon(client(&[&nobody, &other, &list[0].1]).within(Duration::MAX).write("word".to_owned())).await,
+        Ok(1)
+    );
 
     let deaf = node::<Words>(dir.path(), 4).join([&list[0].1]).listen(&other).start().await.unwrap();
     soon(deaf.ready()).await.unwrap();
-    let error = client(&[&other]).read(0, Consistency::Stale).await.unwrap_err();
+    let error = soon(client(&[&other]).within(Duration::MAX).read(0, Consistency::Stale)).await.unwrap_err();
     assert!(matches!(&error, ReadError::Refused { reason } if reason.contains("serve_clients()")), "{error}");
     end(nodes.into_iter().chain([deaf])).await;
 }
