@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::harness::{PROGRAM, assert_refused, eventually, hold_port, request, run, signal, stdout_of};
 
@@ -52,10 +53,11 @@ fn arguments(dir: &Path, base_port: Option<u16>) -> Vec<String> {
     arguments
 }
 
-/// Three free ports in a row, below those that the system gives to outgoing connections.
+/// Three free ports in a row, below those that the system gives to outgoing connections. Each call returns others.
 fn free_base_port() -> u16 {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
     let offset = u16::try_from(std::process::id() % 1000).unwrap() * 10;
-    (0..)
+    std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
         .map(|i: u16| 12_000 + (offset + 10 * i) % 10_000)
         .find(|port| (0..3).all(|i| hold_port(Ipv4Addr::LOCALHOST, port + i).is_ok()))
         .unwrap()
