@@ -93,6 +93,18 @@ pub(crate) fn read_from_device(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Reads sled's log once. If a read fails while sled opens it, sled takes the whole segment for an unfinished write and overwrites
+/// it, with all values in it.
+pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
+    match File::open(dir.join("db")).and_then(|mut db| io::copy(&mut db, &mut io::sink())) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            let action = "reading its database (if the disk has failed before, mount it again)";
+            Err(OpenError::io(dir, action, error))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
     let mut total = 0;
     for entry in fs::read_dir(dir)? {

@@ -183,6 +183,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             files::remove_half_written(dir)?;
             files::read_from_device(dir)
                 .map_err(|e| OpenError::io(dir, "writing what an earlier process left", e))?;
+            files::check_readable(dir)?;
         }
         let segment_size = marker.segment_size;
         let db = open_sled(dir, cache_bytes, segment_size)?;

@@ -90,7 +90,8 @@ fn held(store: &SledStore<T>) -> u64 {
 async fn what_a_failed_disk_did_not_take_is_not_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let device = Device::new(dir.path().to_owned());
-    let open = || SledStore::<T>::open(&device.path(), SledOptions::new(1, "failing")).unwrap();
+    let try_open = || SledStore::<T>::open(&device.path(), SledOptions::new(1, "failing"));
+    let open = || try_open().unwrap();
 
     let store = open();
     append(&store.log(1), run(1, 0..50, 1_000)).await;
@@ -104,7 +105,13 @@ async fn what_a_failed_disk_did_not_take_is_not_there_after_a_restart() {
     device.work_again();
 
     // The node starts anew, acknowledges more, and loses its power.
-    let store = open();
+    let store = try_open().unwrap_or_else(|refused| {
+        // Some kernels cannot read a block whose write has failed, until the file system is mounted again.
+        assert!(refused.to_string().contains("mount it again"), "{refused}");
+        device.unmount();
+        device.mount();
+        open()
+    });
     let found = held(&store);
     println!("{found} notes are found after the restart");
     assert!(found >= next, "{found} of {next} acknowledged notes");
