@@ -34,6 +34,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         group: u64,
         mut voters: BTreeMap<C::NodeId, C::Node>,
     ) -> Result<Raft<C>, GroupError> {
+        self.inner.restored(group).await?;
         self.may_have(group)?;
         if let Some(raft) = self.group(group) {
             return Ok(raft);

@@ -74,6 +74,7 @@
 //!
 //! - `multi`: [`MultiRaft`] and its calls. `creation`: a new group from a list of nodes.
 //! - `replica`: one running replica. `arrival`: how it becomes a member. `identity`: what is stored of it.
+//! - `restoring`: starts replicas that have lost their snapshot.
 //! - `changes`: which groups are being created, left or destroyed.
 //! - `requests`: how a node asks others to join, to leave and to destroy a group, and how it answers.
 //! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
@@ -94,6 +95,7 @@ mod multi;
 mod placement;
 mod replica;
 mod requests;
+mod restoring;
 mod stuck_disk;
 mod survey;
 mod upkeep;

@@ -170,7 +170,8 @@ impl<C: RaftTypeConfig> GroupReplica<C> {
 pub enum GroupStatus<C: RaftTypeConfig> {
     /// A replica that runs.
     Running(GroupReplica<C>),
-    /// A replica that could not be started, or whose data could not be removed.
+    /// A replica that could not be started, or whose data could not be removed. If it only lacks its snapshot, the node keeps
+    /// asking the other members for one.
     Failed {
         /// The cause.
         reason: String,
@@ -208,6 +209,8 @@ pub(crate) struct Inner<C: RaftTypeConfig> {
 pub(crate) struct Groups<C: RaftTypeConfig> {
     pub(crate) running: LiteMap<u64, Arc<Running<C>>>,
     pub(crate) failed: BTreeMap<u64, String>,
+    /// The records of the failed replicas that wait for the snapshot of another member.
+    pub(crate) restoring: BTreeMap<u64, GroupRecord<C::Node>>,
     /// The records of groups that were destroyed.
     pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
     /// Replicas that have left lately.
@@ -284,7 +287,11 @@ impl<C: RaftTypeConfig> Inner<C> {
     }
 
     /// Starts a replica and remembers it, or the reason why it did not start.
-    async fn run(&self, group: u64, record: GroupRecord<C::Node>) -> Result<Arc<Running<C>>, GroupError> {
+    pub(crate) async fn run(
+        &self,
+        group: u64,
+        record: GroupRecord<C::Node>,
+    ) -> Result<Arc<Running<C>>, GroupError> {
         if self.changes.are_stopped() {
             return Err(GroupError::Stopped);
         }
@@ -293,6 +300,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         match &started {
             Ok(running) => {
                 groups.failed.remove(&group);
+                groups.restoring.remove(&group);
                 groups.running.insert(group, running.clone());
                 groups.starts_and_stops += 1;
             }
@@ -365,6 +373,7 @@ impl<C: RaftTypeConfig> Inner<C> {
 
     /// Removes the data of a replica that was stopped. The stage in `record` says why.
     pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
+        self.lock().restoring.remove(&group);
         // A crash may come at any time. With this record, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
             Ok(()) => self.clear_recorded(group, record).await,
@@ -377,7 +386,9 @@ impl<C: RaftTypeConfig> Inner<C> {
         let store = &self.parts.store;
         let mut cleared = store.clear(group).await;
         if let GroupStage::Destroyed { .. } = record.stage {
-            self.lock().destroyed.insert(group, record);
+            let mut groups = self.lock();
+            groups.failed.remove(&group);
+            groups.destroyed.insert(group, record);
         } else if cleared.is_ok() {
             cleared = store.record(group, None).await;
         }
@@ -409,7 +420,8 @@ pub(crate) async fn for_each<T, F: Future<Output = ()> + Send>(
 
 impl<C: RaftTypeConfig> MultiRaft<C> {
     /// Starts the groups of which the store has a replica. A replica that cannot be started does not prevent the others from
-    /// starting; see [`groups`](Self::groups).
+    /// starting; see [`groups`](Self::groups). One that has lost its snapshot starts later, when another member has sent one.
+    /// [`lead`](Self::lead), [`join`](Self::join) and [`create`](Self::create) wait for that.
     ///
     /// # Errors
     /// If the store cannot say which groups there are, or the network carries only one.
@@ -421,6 +433,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         let groups = Groups {
             running: LiteMap::new(),
             failed: BTreeMap::new(),
+            restoring: BTreeMap::new(),
             destroyed: BTreeMap::new(),
             left: Vec::new(),
             starts_and_stops: 0,
@@ -448,6 +461,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         inner.parts.mailboxes.answer_by(Arc::new(Desk(Arc::downgrade(&inner))));
         upkeep::spawn(&inner);
         stuck_disk::spawn(&inner);
+        crate::restoring::spawn(&inner);
         Ok(Self { inner })
     }
 
@@ -472,6 +486,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the group is created all the same.
     pub async fn lead(&self, group: u64) -> Result<Raft<C>, GroupError> {
+        self.inner.restored(group).await?;
         self.may_have(group)?;
         if let Some(raft) = self.group(group) {
             return Ok(raft);
@@ -515,6 +530,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     async fn join_as(&self, group: u64, members: Vec<C::Node>, promote: bool) -> Result<Raft<C>, GroupError> {
+        self.inner.restored(group).await?;
         self.may_have(group)?;
         if members.is_empty() {
             let reason = "give the address of at least one member".to_owned();

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, TaskHandle};
 use openraft_core::join::{Admission, Joining};
-use openraft_core::{Raft, RaftParts};
+use openraft_core::{Raft, RaftParts, StartError};
 use openraft_engine::{MembershipChange, Timestamp};
 use tokio::sync::watch;
 
@@ -154,7 +154,14 @@ impl<C: RaftTypeConfig> Inner<C> {
             log: store.log(group),
             state_machine: (parts.state_machine)(group, store.snapshots(group)),
         };
-        let started = Raft::start_group(raft_parts, &parts.budget, &self.sleepers).await;
+        let started = Raft::try_start_group(raft_parts, &parts.budget, &self.sleepers).await;
+        match &started {
+            Ok(_) => {}
+            Err(StartError::NoSnapshotYet { .. }) => {
+                drop(self.lock().restoring.insert(group, identity.record()))
+            }
+            Err(_) => drop(self.lock().restoring.remove(&group)),
+        }
         let raft = started.map_err(|error| failed(error.to_string()))?;
         if stage == GroupStage::Led && !raft.is_initialized() {
             let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);

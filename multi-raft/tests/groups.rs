@@ -96,6 +96,7 @@ impl Cluster {
             Box::new(|_, _| Box::new(MemStateMachine::<Types, Sum>::new())),
         );
         parts.spread_leaders = self.spread_leaders;
+        parts.config.snapshot_keep_entries = 0;
         Node::start(parts).await.unwrap()
     }
 
@@ -714,4 +715,83 @@ async fn nodes_create_a_group_from_one_list_and_one_that_lost_its_disk_creates_n
     let refused = wiped.create(6, list()).await;
     assert!(matches!(refused, Err(GroupError::Refused { .. })), "its old replica is a member: {refused:?}");
     assert_eq!(write(&leader(&[&second, &third], 6).await, 1).await, 6);
+}
+
+/// Node 3, started again while the others are down. It has lost its snapshot of the group 7, and leads the group 8 alone.
+async fn alone_without_a_snapshot() -> (Cluster, Node) {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, _, third] = seven(&nodes).await;
+    nodes[2].lead(8).await.unwrap();
+    write(&first, 5).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // These state machines keep their snapshots only in memory.
+    third.trigger().snapshot().await.unwrap();
+    third.wait(Some(Duration::from_secs(5))).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
+    for (id, node) in (1..).zip(nodes) {
+        cluster.stop(id, node).await;
+    }
+    let started = tokio::time::timeout(Duration::from_secs(30), cluster.start(3)).await;
+    (cluster, started.expect("the start does not wait for other nodes"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_lost_its_snapshot_delays_no_other_and_starts_when_a_member_sends_one() {
+    let (mut cluster, third) = alone_without_a_snapshot().await;
+    assert_eq!(write(&leader(&[&third], 8).await, 1).await, 1);
+    let status = format!("{:?}", third.groups()[&7]);
+    assert!(status.contains("waits for the snapshot of another member"), "{status}");
+    let join = || tokio::time::timeout(Duration::from_secs(600), third.join(7, vec![address(1)]));
+    assert!(join().await.is_err(), "a program that joins at every start waits, and gets no error");
+
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    let restored = join().await.unwrap().unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    leader(&[&first, &second, &third], 7).await.transfer_leader(Some(3)).await.unwrap();
+    assert_eq!(write(&restored, 1).await, 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_lost_its_snapshot_does_not_start_after_its_group_was_destroyed() {
+    let (mut cluster, third) = alone_without_a_snapshot().await;
+    cluster.router.isolate(3);
+    let (first, _second) = (cluster.start(1).await, cluster.start(2).await);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    first.destroy(7).await.unwrap();
+    cluster.router.heal();
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(matches!(third.groups()[&7], GroupStatus::Destroyed), "{:?}", third.groups());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_ends_the_wait_for_a_snapshot() {
+    let (cluster, third) = alone_without_a_snapshot().await;
+    let (led, ()) = tokio::join!(biased; third.lead(7), third.shutdown());
+    assert_eq!(led.unwrap_err(), GroupError::Stopped);
+    drop(third);
+    assert!(cluster.opened[&3].upgrade().is_none(), "the store is closed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_rest_soon_after_a_write_only_while_many_are_awake() {
+    let (mut cluster, count) = (Cluster::default(), Count::default());
+    cluster.router.set_faults(count.clone());
+    let [first, second, _] = cluster.start_three().await;
+    let mut leaders = Vec::new();
+    for group in 100..700 {
+        leaders.push(first.lead(group).await.unwrap());
+        second.join(group, vec![address(1)]).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let requests_for_a_write = async |leaders: &[Raft<Types>]| {
+        count.0.store(0, std::sync::atomic::Ordering::Relaxed);
+        for leader in leaders {
+            write(leader, 1).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        count.0.load(std::sync::atomic::Ordering::Relaxed) / 2 / leaders.len() as u64
+    };
+    let (many, few) = (requests_for_a_write(&leaders).await, requests_for_a_write(&leaders[..10]).await);
+    assert!(many <= 10 && few >= 30, "{many} with many groups, and {few} with few");
 }

@@ -238,6 +238,13 @@ pub enum StartError<C: RaftTypeConfig> {
         /// The last entry of the log.
         last: Option<u64>,
     },
+    /// The replica needs the snapshot of another member, and none has sent one. Only
+    /// [`Raft::try_start_group`](crate::Raft::try_start_group) returns this: try again later.
+    #[error("it waits for the snapshot of another member, because it cannot restore its own ({cause})")]
+    NoSnapshotYet {
+        /// Why its own state cannot be restored.
+        cause: String,
+    },
 }
 
 fn entries_up_to(last: Option<u64>) -> String {

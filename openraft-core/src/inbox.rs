@@ -41,6 +41,9 @@ impl<C: RaftTypeConfig> Waiting<C> {
     /// Appends everything from `newer`, which is empty afterwards.
     fn refill(&mut self, newer: &mut Self) {
         fn fill<T>(old: &mut VecDeque<T>, new: &mut VecDeque<T>) {
+            if new.is_empty() {
+                return;
+            }
             if old.is_empty() {
                 std::mem::swap(old, new);
             } else {

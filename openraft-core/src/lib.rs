@@ -71,7 +71,7 @@
 //!   `execute` carries out commands, `respond` answers callers, `repair` replaces damaged entries.
 //! - `message` defines the messages to the core. They wait in the `inbox`; the `gate` limits how many come from peers.
 //! - `pending` has the writes that are not applied yet, and `caller` the channels to answer them.
-//! - `sleepers` keeps the cores of idle groups, which have no task. `campaigns` and `notices` limit what the groups of a node
+//! - `sleepers` keeps the cores of idle groups, which have no task. `campaigns` and `heartbeat_limit` limit what the groups of a node
 //!   do at the same time.
 //! - `tail` keeps the newest entries in memory, and `budget` counts the bytes in use.
 //! - `log_reader` reads the log, and notices damaged entries.
@@ -88,6 +88,7 @@ mod core;
 mod error;
 pub mod formation;
 mod gate;
+mod heartbeat_limit;
 mod inbox;
 pub mod join;
 mod journey;
@@ -96,7 +97,6 @@ mod log_reader;
 mod membership;
 mod message;
 mod metrics;
-mod notices;
 mod pending;
 mod raft;
 mod restore;

@@ -22,7 +22,7 @@ use crate::core::REPAIR_BYTES;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Whether a start has failed for want of a state that other members have.
+/// Whether a start has failed because the node lacks a state that other members have.
 pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool {
     match error {
         StartError::Storage(_) => true,
@@ -31,12 +31,20 @@ pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
     }
 }
 
+/// How often the other members are asked for a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ask {
+    Once,
+    UntilOneSends,
+}
+
 /// What is needed to ask the other members.
 pub(crate) struct Restoring<'a, C: RaftTypeConfig> {
     pub(crate) me: ReplicaOf<C>,
     pub(crate) env: &'a Env,
     pub(crate) network: &'a dyn RaftNetworkFactory<C>,
     pub(crate) config: &'a ReplicationConfig,
+    pub(crate) ask: Ask,
 }
 
 /// Why a member has given no snapshot.
@@ -49,10 +57,11 @@ enum Failure {
 }
 
 impl<C: RaftTypeConfig> Restoring<'_, C> {
-    /// Installs the snapshot of another member. Asks until one gives it.
+    /// Installs the snapshot of another member.
     ///
     /// # Errors
-    /// `cause`, if this node knows no other member, or if none of them supports this.
+    /// `cause`, if this node knows no other member, or if none of them supports this. With [`Ask::Once`], also
+    /// [`StartError::NoSnapshotYet`].
     pub(crate) async fn take_over(
         &self,
         log: &dyn RaftLogStorage<C>,
@@ -86,6 +95,9 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                 }
             }
             if unsupported.len() < others.len() {
+                if self.ask == Ask::Once {
+                    return Err(StartError::NoSnapshotYet { cause: cause.to_string() });
+                }
                 tracing::error!(
                     id = %self.me.node_id, error = %cause,
                     "this node cannot restore its state: its snapshot is damaged or missing, and no other member has sent one yet. They \

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use crate::Config;
 use crate::campaigns::Campaigns;
-use crate::notices::Notices;
+use crate::heartbeat_limit::HeartbeatLimit;
 
 /// So many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
@@ -43,7 +43,7 @@ struct Inner {
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,
     campaigns: Campaigns,
-    notices: Notices,
+    heartbeat_limit: HeartbeatLimit,
     revision: AtomicU64,
 }
 
@@ -102,7 +102,7 @@ impl Sleepers {
             changed: Notify::new(),
             config: Mutex::default(),
             campaigns: Campaigns::new(at_once),
-            notices: Notices::default(),
+            heartbeat_limit: HeartbeatLimit::default(),
             revision: AtomicU64::new(0),
         }))
     }
@@ -136,8 +136,8 @@ impl Sleepers {
         &self.0.campaigns
     }
 
-    pub(crate) fn notices(&self) -> &Notices {
-        &self.0.notices
+    pub(crate) fn heartbeat_limit(&self) -> &HeartbeatLimit {
+        &self.0.heartbeat_limit
     }
 
     fn beds(&self) -> MutexGuard<'_, Beds> {

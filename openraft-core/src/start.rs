@@ -23,7 +23,7 @@ use crate::leadership::Hooks;
 use crate::log_reader::LogReader;
 use crate::pending::PendingWrites;
 use crate::raft::Shared;
-use crate::restore::{Restoring, lacks_its_state};
+use crate::restore::{Ask, Restoring, lacks_its_state};
 use crate::sleepers::Sleepers;
 use crate::state_machine::{Applier, Lane};
 use crate::tail::Tail;
@@ -33,12 +33,13 @@ use crate::{Fatal, InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
 impl<C: RaftTypeConfig> Raft<C> {
     /// Starts a node with what its log store and state machine contain. If they are empty, the node belongs to no
     /// cluster yet: it waits until it is [initialised](Raft::initialize) or until a leader sends it a message.
+    /// If its snapshot is damaged or missing, this returns only when another member has sent one.
     ///
     /// # Errors
     /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two do not
     /// fit together. Then nothing was written.
     pub async fn start(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, None, None).await
+        Self::start_in(parts, None, None, Ask::UntilOneSends).await
     }
 
     /// Like [`start`](Raft::start), for one of several groups on this node, which share the memory of `budget`.
@@ -46,7 +47,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Errors
     /// Like [`start`](Raft::start).
     pub async fn start_sharing(parts: RaftParts<C>, budget: &SharedBudget) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), None).await
+        Self::start_in(parts, Some(budget.clone()), None, Ask::UntilOneSends).await
     }
 
     /// Like [`start_sharing`](Raft::start_sharing), and the group sleeps while it has nothing to do: it has no task then, and takes
@@ -59,20 +60,34 @@ impl<C: RaftTypeConfig> Raft<C> {
         budget: &SharedBudget,
         sleepers: &Sleepers,
     ) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone())).await
+        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::UntilOneSends).await
+    }
+
+    /// Like [`start_group`](Raft::start_group), but if the replica has lost its snapshot, it asks each other member only once. Use
+    /// this if the node serves its peers only after all its groups have started. Otherwise nodes could wait for each other.
+    ///
+    /// # Errors
+    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`].
+    pub async fn try_start_group(
+        parts: RaftParts<C>,
+        budget: &SharedBudget,
+        sleepers: &Sleepers,
+    ) -> Result<Raft<C>, StartError<C>> {
+        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::Once).await
     }
 
     async fn start_in(
         parts: RaftParts<C>,
         shared: Option<SharedBudget>,
         sleepers: Option<Sleepers>,
+        ask: Ask,
     ) -> Result<Raft<C>, StartError<C>> {
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let found = match recover(&*log, &mut *state_machine).await {
             Err(error) if lacks_its_state(&error) => {
                 let config = &config.replication;
-                Restoring { me, env: &env, network: &*network, config }
+                Restoring { me, env: &env, network: &*network, config, ask }
                     .take_over(&*log, &mut *state_machine, error)
                     .await?;
                 recover(&*log, &mut *state_machine).await?

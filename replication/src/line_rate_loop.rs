@@ -267,7 +267,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
         let LeaderUpdate { last, committed, position, heartbeat, state_hash, .. } = update;
         let promise = Duration::from_nanos(self.promise.load(Ordering::Relaxed));
-        if self.snapshot_wanted.swap(false, Ordering::Relaxed) {
+        if take_flag(&self.snapshot_wanted) {
             self.sender.on_snapshot_wanted();
         }
         self.sender.update(LeaderNews { last, committed, position, heartbeat, state_hash, promise });
@@ -301,7 +301,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         let update = ReplicationUpdate {
             report: self.sender.report(),
             unreadable: std::mem::take(&mut self.unreadable),
-            snapshot_moves: self.snapshot_taken.swap(false, Ordering::Relaxed),
+            snapshot_moves: take_flag(&self.snapshot_taken),
             ended: self.gave_up,
         };
         if update != self.reported {
@@ -311,6 +311,12 @@ impl<C: RaftTypeConfig> LineRate<C> {
             }
         }
     }
+}
+
+/// Clears a flag, and returns whether it was set. It seldom is, and reading costs much less than swapping.
+#[inline]
+fn take_flag(flag: &AtomicBool) -> bool {
+    flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
 }
 
 /// Polls the future in `held`, if there is one, and removes it when it is ready.

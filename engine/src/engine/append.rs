@@ -138,7 +138,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return false;
         }
         match vote.partial_cmp(&self.state.vote) {
-            // The leader that was given up for lost is there.
+            // If this node has begun a pre-vote against this leader, that ends here.
             Some(Ordering::Equal) => self.state.role = Role::Follower,
             Some(Ordering::Greater) => {
                 self.become_follower(now);
@@ -149,7 +149,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.timing.heard = Some(now);
         self.state.rests = false;
         self.state.leader_forgotten = false;
-        // Whoever was removed is spoken to no more.
+        // A leader sends only to members, so this node may have been admitted again.
         self.state.removed = false;
         self.update_watches(now);
         self.timing.election = None;

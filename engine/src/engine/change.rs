@@ -343,6 +343,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn dismiss_removed(&mut self, now: Timestamp) {
         let committed = self.state.committed;
         let Role::Leader(leader) = &mut self.state.role else { return };
+        if leader.followers.values().all(|follower| follower.leaving.is_none()) {
+            return;
+        }
         let mut stop = Vec::new();
         let mut tell = Vec::new();
         leader.followers.retain(|id, follower| {

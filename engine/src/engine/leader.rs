@@ -295,6 +295,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// leader never commits entries of an earlier term by counting them).
     pub(super) fn advance_leader_commit(&mut self, now: Timestamp) {
         let Role::Leader(leader) = &self.state.role else { return };
+        if self.state.committed == self.state.log.last() {
+            return;
+        }
         let me = self.id();
         let own = self.held();
         let end = quorum::committed(

@@ -554,6 +554,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         let since = self.state.apply_ordered.next_index();
+        if self.state.committed.next_index() <= since {
+            return;
+        }
         let applied = self.state.applied.next_index();
         // If nothing else is being applied, a single entry may be of any size.
         let least = if applied == since { since + 1 } else { since };

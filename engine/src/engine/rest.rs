@@ -67,6 +67,8 @@ pub(crate) struct LeaderRest<NID> {
     time: Option<Duration>,
     /// Whether this leadership has taken a proposal or a read since it last rested.
     used: bool,
+    /// Whether it asks for rest after one idle heartbeat interval already.
+    early: bool,
     /// Since when the leader has had nothing to do.
     idle_since: Option<Timestamp>,
     /// The position of the first heartbeat that asked for the present rest.
@@ -84,6 +86,7 @@ impl<NID> Default for LeaderRest<NID> {
         Self {
             time: None,
             used: false,
+            early: false,
             idle_since: None,
             asked: None,
             agreed: BTreeSet::new(),
@@ -111,6 +114,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn allow_rest(&mut self, time: Option<Duration>) {
         self.enter("allow_rest");
         self.rest.time = time.filter(|time| *time > self.config.election_timeout_max);
+    }
+
+    /// Sets whether a leader asks for rest after one idle heartbeat interval, instead of three election timeouts. This saves
+    /// heartbeats on a node with many groups that are used now and then. But followers that rest notice a failed leader later.
+    pub fn rest_early(&mut self, early: bool) {
+        self.enter("rest_early");
+        self.rest.early = early;
     }
 
     /// The promise that heartbeats ask for now. It may ask for rest: see [`allow_rest`](Self::allow_rest). Drivers that have a
@@ -196,7 +206,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Begins a leadership without rest.
     pub(super) fn begin_awake(&mut self, now: Timestamp) {
-        self.rest = LeaderRest { time: self.rest.time, awake_since: now, ..LeaderRest::default() };
+        self.rest = LeaderRest {
+            time: self.rest.time,
+            early: self.rest.early,
+            awake_since: now,
+            ..LeaderRest::default()
+        };
     }
 
     /// This node leads no more, so it has no rest that could be ended.
@@ -248,8 +263,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.rest.interrupt();
         }
         let since = *self.rest.idle_since.get_or_insert(now);
-        let idle =
-            if self.rest.used { self.config.election_timeout_max * IDLE_TIMEOUTS } else { Duration::ZERO };
+        let idle = match (self.rest.used, self.rest.early) {
+            (false, _) => Duration::ZERO,
+            (true, true) => self.config.heartbeat_interval,
+            (true, false) => self.config.election_timeout_max * IDLE_TIMEOUTS,
+        };
         if self.rest.asked.is_none() && now.since(since) >= idle {
             self.rest.asked = Some(position);
             self.rest.agreed.clear();

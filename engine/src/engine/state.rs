@@ -383,6 +383,10 @@ impl<NID: NodeId> Timing<NID> {
 
     /// When `position` was drawn. If this note was removed, when an earlier position was drawn.
     pub(crate) fn drawn_at(&self, position: u64) -> Option<Timestamp> {
+        // Nearly always, the position is the newest one.
+        if let Some((_, at)) = self.drawn.back().filter(|(newest, _)| *newest <= position) {
+            return Some(*at);
+        }
         let after = self.drawn.partition_point(|(drawn, _)| *drawn <= position);
         after.checked_sub(1).map(|i| self.drawn[i].1)
     }

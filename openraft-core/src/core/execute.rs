@@ -25,16 +25,18 @@ const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Carries out what the engine has ordered. `input` are the entries of the call just made.
+    #[inline]
     pub(super) fn execute(&mut self, input: Option<&EntryRange<C>>) -> Result<(), Fatal> {
-        self.execute_with(input).map(|_| ())
+        // Most calls order nothing.
+        if self.engine.has_commands() {
+            self.execute_with(input)?;
+        }
+        Ok(())
     }
 
     /// As [`execute`](Self::execute); returns what the accepted part of `input` weighs.
     pub(super) fn execute_with(&mut self, input: Option<&EntryRange<C>>) -> Result<u64, Fatal> {
         let mut accepted = 0;
-        if !self.engine.has_commands() {
-            return Ok(accepted);
-        }
         self.tell_hooks();
         let mut commands = std::mem::take(&mut self.work.commands);
         self.engine.take_commands_into(&mut commands);
@@ -158,7 +160,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn finish_turn(&mut self, now: Timestamp) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
-        while self.submit_append() | self.submit_apply()? {
+        while self.work.has_submissions() && self.submit_append() | self.submit_apply()? {
             // A store or a state machine in memory has already finished. Its result is handled in this turn.
             self.inbox.take(&mut self.work.taken);
             self.handle_notifications(now)?;
@@ -200,20 +202,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// Followers learn of a commit with the next append, which under load is about to leave. If none does, they get a notice, which
-    /// is a heartbeat. If the groups of this node send too many notices, they wait for the regular heartbeat.
+    /// is a heartbeat. If the groups of this node send too many heartbeats, they wait for the regular one.
     fn note_untold_commit(&mut self, now: Timestamp) {
         if !self.work.commit_untold || self.work.replicate.is_some() {
             return;
         }
-        let notices = self.sleepers.as_ref().map(Sleepers::notices);
-        let due = *self.work.commit_due.get_or_insert_with(|| {
-            match notices.is_none_or(|notices| notices.allow(now)) {
+        let limit = self.sleepers.as_ref().map(Sleepers::heartbeat_limit);
+        let due =
+            *self.work.commit_due.get_or_insert_with(|| match limit.is_none_or(|limit| limit.allows(now)) {
                 true => now + COMMIT_TOLD_WITHIN,
                 false => now + Duration::from_millis(self.config.heartbeat_interval_ms),
-            }
-        });
+            });
         if due <= now {
-            notices.inspect(|notices| notices.count(now));
+            limit.inspect(|limit| limit.count(now));
             self.work.replicate.get_or_insert_default();
         }
     }

@@ -49,8 +49,7 @@ impl<C: RaftTypeConfig> Work<C> {
             && self.pending.is_empty()
             && self.follower_reads.is_empty()
             && self.repair.is_done()
-            && self.append.is_none()
-            && self.apply.is_none()
+            && !self.has_submissions()
             && self.replicate.is_none()
             && !self.commit_untold
             && self.metrics_due.is_none()

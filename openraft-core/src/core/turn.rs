@@ -40,14 +40,27 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.handle_writes(now)?;
         self.handle_reads(now)?;
         self.pace_campaign(now);
-        self.engine.handle_deadline(now);
-        self.execute(None)?;
+        self.handle_deadline(now)?;
         self.expire(now);
         self.finish_turn(now)?;
         self.end_campaign();
-        self.note_round(now);
+        self.end_batch(now);
         self.work.turned_at = now;
         Ok(self.stop_if_drained(now)?)
+    }
+
+    /// Lets the engine do what is due. Its regular heartbeats count in the node's [limit](crate::heartbeat_limit).
+    fn handle_deadline(&mut self, now: Timestamp) -> Result<(), Fatal> {
+        let ordered = self.work.sends_heartbeat();
+        if let Some(sleepers) = self.sleepers.as_ref().filter(|_| self.engine.is_leader()) {
+            self.engine.rest_early(!sleepers.heartbeat_limit().allows(now));
+        }
+        self.engine.handle_deadline(now);
+        self.execute(None)?;
+        if let Some(sleepers) = self.sleepers.as_ref().filter(|_| !ordered && self.work.sends_heartbeat()) {
+            sleepers.heartbeat_limit().count(now);
+        }
+        Ok(())
     }
 
     /// Whether earlier turns have left messages or writes to handle. During a leader transfer, writes stay in their queue

@@ -288,3 +288,16 @@ fn a_follower_does_not_rest_on_another_entry_at_the_committed_index() {
     assert!(!node.engine.is_at_rest());
     assert!(node.engine.committed() < Some(last));
 }
+
+#[test]
+fn a_leader_that_rests_early_asks_with_its_second_idle_heartbeat() {
+    let mut node = idle_leader();
+    node.engine.rest_early(true);
+    let mut asked = Vec::new();
+    while asked.len() < 2 {
+        if beats(&node.deadline()) {
+            asked.push(node.engine.heartbeat_promise() > REST);
+        }
+    }
+    assert_eq!(asked, [false, true]);
+}
