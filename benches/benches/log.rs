@@ -62,11 +62,7 @@ fn main() {
             for (measured, measure) in measured.iter_mut().zip([raw, woken, log_store]) {
                 let dir = parent.join(format!("log-bench-{}", std::process::id()));
                 std::fs::create_dir_all(&dir).expect("the directory can be created");
-                let (cpu, began) = (usage::cpu_time(), Instant::now());
-                let entries = measure(&dir, load, length) as f64;
-                let rate = entries / began.elapsed().as_secs_f64();
-                let cpu = (usage::cpu_time() - cpu).as_secs_f64() * 1e6 / entries.max(1.0);
-                measured.push((rate, cpu));
+                measured.push(measure(&dir, load, length));
                 std::fs::remove_dir_all(&dir).expect("the directory can be removed");
             }
         }
@@ -81,6 +77,16 @@ fn main() {
             load.groups, load.writers, load.entries
         );
     }
+}
+
+/// Runs `append`, which returns a number of entries. Returns the entries in a second, and the microseconds of processor time for one.
+fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
+    let (cpu, began) = (usage::cpu_time(), Instant::now());
+    let entries = append() as f64;
+    (
+        entries / began.elapsed().as_secs_f64(),
+        (usage::cpu_time() - cpu).as_secs_f64() * 1e6 / entries.max(1.0),
+    )
 }
 
 /// A file whose blocks exist, written over and over.
@@ -114,22 +120,25 @@ impl Raw {
 }
 
 /// One thread, one write and one sync for each append. Means nothing for several writers.
-fn raw(dir: &Path, load: Load, length: Duration) -> u64 {
+fn raw(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
-        return 0;
+        return (0.0, 0.0);
     }
-    let (mut raw, began, mut done) = (Raw::new(dir, load), Instant::now(), 0);
-    while began.elapsed() < length {
-        raw.append();
-        done += load.entries;
-    }
-    done
+    let mut raw = Raw::new(dir, load);
+    timed(|| {
+        let (began, mut done) = (Instant::now(), 0);
+        while began.elapsed() < length {
+            raw.append();
+            done += load.entries;
+        }
+        done
+    })
 }
 
 /// The same on a thread that a task wakes for each append.
-fn woken(dir: &Path, load: Load, length: Duration) -> u64 {
+fn woken(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
-        return 0;
+        return (0.0, 0.0);
     }
     let mut raw = Raw::new(dir, load);
     let (ask, asked) = std::sync::mpsc::channel::<IoFlushed>();
@@ -149,7 +158,7 @@ fn woken(dir: &Path, load: Load, length: Duration) -> u64 {
         done
     };
     let runtime = runtime();
-    let done = runtime.block_on(async { runtime.spawn(task).await.expect("the writer does not panic") });
+    let done = timed(|| runtime.block_on(runtime.spawn(task)).expect("the writer does not panic"));
     writer.join().expect("the thread does not panic");
     done
 }
@@ -164,9 +173,9 @@ fn encoded_bytes() -> usize {
     entries(1_000_000, 1).encoded()[0].len()
 }
 
-fn log_store(dir: &Path, load: Load, length: Duration) -> u64 {
+fn log_store(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     let store = LogStore::<T>::open(dir, LogOptions::default()).expect("the store opens");
-    appends(load, length, |group| store.log(group))
+    timed(|| appends(load, length, |group| store.log(group)))
 }
 
 fn entries(first: u64, count: u64) -> EntryRange<T> {

@@ -103,7 +103,7 @@ struct GroupsTable {
     /// For how many seconds idle groups are measured. They send a heartbeat every 120 seconds.
     #[arg(long, default_value_t = 120.0)]
     idle_seconds: f64,
-    /// Keep the logs on disk below this directory, which must be empty. Without it, they are in memory.
+    /// Keep the logs on disk in this directory, until the measurement is over. Without it, they are in memory.
     #[arg(long)]
     disk: Option<PathBuf>,
     /// One JSON object for each number of groups instead of a table.
@@ -117,6 +117,7 @@ impl GroupsTable {
             Cost::print_heading();
         }
         for &groups in &self.groups {
+            let dir = self.disk.as_deref().map(scratch_in).transpose()?;
             let cost: Cost = apart(
                 "groups-cell",
                 &Groups {
@@ -125,7 +126,7 @@ impl GroupsTable {
                     clients: self.clients.max(1),
                     measured_ms: (self.seconds * 1000.0) as u64,
                     idle_ms: (self.idle_seconds * 1000.0) as u64,
-                    disk: self.disk.as_ref().map(|disk| disk.join(format!("{groups}-groups"))),
+                    disk: dir.as_ref().map(|dir| dir.path().to_owned()),
                 },
             )?;
             if self.json {
@@ -136,6 +137,12 @@ impl GroupsTable {
         }
         Ok(())
     }
+}
+
+/// An empty directory in `parent`, which is removed when it is dropped.
+fn scratch_in(parent: &std::path::Path) -> Result<tempfile::TempDir, String> {
+    let created = std::fs::create_dir_all(parent).and_then(|()| tempfile::tempdir_in(parent));
+    created.map_err(|error| format!("{}: {error}", parent.display()))
 }
 
 #[derive(clap::Args)]
