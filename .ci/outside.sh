@@ -26,11 +26,12 @@ openraft-node = { $2 }
 serde = { version = "1", features = ["derive"] }
 tokio = { version = "1", features = ["full"] }
 
-# Most of the time is compiling.
+# As in the workspace, so that dependencies are not compiled again.
 [profile.dev]
-opt-level = 0
 debug = false
 lto = "off"
+incremental = false
+codegen-units = 4
 
 $3
 END

@@ -73,6 +73,13 @@ pub use type_config::{
     SnapshotMetaOf, SnapshotReplyOf, StoredMembershipOf, VoteOf,
 };
 
-// The unit tests share their types, because generic code is compiled again for each.
+// The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied at once,
+// while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
 #[cfg(test)]
-crate::declare_raft_types!(T: D = Vec<u8>);
+crate::declare_raft_types!(T: D = bytes::Bytes);
+
+/// The proposal with the number `n`, for the conformance suite.
+#[cfg(test)]
+fn proposal(n: u64, bytes: usize) -> bytes::Bytes {
+    [&n.to_le_bytes()[..], &vec![n as u8; bytes.saturating_sub(8)]].concat().into()
+}

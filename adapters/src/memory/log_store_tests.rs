@@ -51,10 +51,8 @@ impl LogStoreHarness<T> for Harness {
         n
     }
 
-    fn data(&self, n: u64, bytes: usize) -> Vec<u8> {
-        let mut data = n.to_le_bytes().to_vec();
-        data.resize(bytes.max(8), n as u8);
-        data
+    fn data(&self, n: u64, bytes: usize) -> bytes::Bytes {
+        crate::proposal(n, bytes)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::locked;
 
 openraft_adapters::declare_raft_types!(
     /// Proposals of bytes.
-    pub(crate) T: D = Vec<u8>
+    pub(crate) T: D = bytes::Bytes
 );
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,7 @@ fn content(entry: &Entry<T>) -> (LogId<u64>, Vec<u8>) {
 
 pub(crate) fn proposal(entry: &Entry<T>) -> Vec<u8> {
     match &entry.payload {
-        EntryPayload::Normal(data) => data.clone(),
+        EntryPayload::Normal(data) => data.to_vec(),
         _ => Vec::new(),
     }
 }
@@ -78,7 +78,7 @@ pub(crate) fn proposal(entry: &Entry<T>) -> Vec<u8> {
 /// Entries of the leader of `term`, each with `bytes` bytes.
 pub(crate) fn entries(term: u64, indexes: std::ops::Range<u64>, bytes: usize) -> EntryRange<T> {
     let entry = |index| {
-        Entry::new(LogId::new(term, 1, index), EntryPayload::Normal(vec![(term + index) as u8; bytes]))
+        Entry::new(LogId::new(term, 1, index), EntryPayload::Normal(vec![(term + index) as u8; bytes].into()))
     };
     EntryRange::from_entries(indexes.map(entry).collect())
 }

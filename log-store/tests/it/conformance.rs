@@ -27,10 +27,8 @@ impl LogStoreHarness<T> for Harness {
         n
     }
 
-    fn data(&self, n: u64, bytes: usize) -> Vec<u8> {
-        let mut data = n.to_le_bytes().to_vec();
-        data.resize(bytes.max(8), n as u8);
-        data
+    fn data(&self, n: u64, bytes: usize) -> bytes::Bytes {
+        [&n.to_le_bytes()[..], &vec![n as u8; bytes.saturating_sub(8)]].concat().into()
     }
 }
 

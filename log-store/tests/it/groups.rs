@@ -16,7 +16,7 @@ fn open(dir: &Path) -> LogStore<T> {
 fn entries(group: u64, indexes: std::ops::Range<u64>) -> EntryRange<T> {
     let entry = |index: u64| {
         let data = [group.to_le_bytes(), index.to_le_bytes()].concat();
-        Entry::new(LogId::new(1, 1, index), EntryPayload::Normal(data.repeat(20)))
+        Entry::new(LogId::new(1, 1, index), EntryPayload::Normal(data.repeat(20).into()))
     };
     EntryRange::from_entries(indexes.map(entry).collect())
 }
@@ -113,8 +113,9 @@ async fn a_read_during_a_truncation_never_mixes_two_logs() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).log(1);
     let of_term = |term, indexes: std::ops::Range<u64>| {
-        let entry =
-            |index| Entry::new(LogId::new(term, 1, index), EntryPayload::Normal(vec![term as u8; 30_000]));
+        let entry = |index| {
+            Entry::new(LogId::new(term, 1, index), EntryPayload::Normal(vec![term as u8; 30_000].into()))
+        };
         EntryRange::<T>::from_entries(indexes.map(entry).collect())
     };
     flushed(|io| log.append(of_term(1, 0..80), io)).await.unwrap();

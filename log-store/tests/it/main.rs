@@ -10,7 +10,7 @@ use openraft_log_store::{LogOptions, LogStore};
 mod conformance;
 mod groups;
 
-declare_raft_types!(T: D = Vec<u8>);
+declare_raft_types!(T: D = bytes::Bytes);
 
 /// The log of a group, as the conformance suite opens it again and again.
 fn open_log(dir: &Path) -> Result<Arc<dyn RaftLogStorage<T>>, StorageError> {

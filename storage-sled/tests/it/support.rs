@@ -10,7 +10,7 @@ use openraft_storage_sled::{SledOptions, SledStore};
 
 openraft_adapters::declare_raft_types!(
     /// Proposals of bytes.
-    pub(crate) T: D = Vec<u8>
+    pub(crate) T: D = bytes::Bytes
 );
 
 pub(crate) const SEGMENT: usize = 1 << 20;
@@ -44,7 +44,7 @@ pub(crate) fn id(term: u64, index: u64) -> LogId<u64> {
 }
 
 pub(crate) fn normal(term: u64, index: u64, bytes: usize) -> Entry<T> {
-    Entry::new(id(term, index), EntryPayload::Normal(vec![index as u8; bytes]))
+    Entry::new(id(term, index), EntryPayload::Normal(vec![index as u8; bytes].into()))
 }
 
 pub(crate) fn run(term: u64, indexes: std::ops::Range<u64>, bytes: usize) -> EntryRange<T> {
@@ -61,7 +61,7 @@ pub(crate) async fn read_all(log: &Arc<dyn RaftLogStorage<T>>, first: u64) -> Ve
     let entries = log.reader().read(first..last.index + 1, u64::MAX).await.unwrap();
     let len = |entry: &Entry<T>| match &entry.payload {
         EntryPayload::Normal(data) => {
-            assert!(data.iter().all(|b| *b == entry.log_id.index as u8), "entry {}", entry.log_id);
+            assert!(*data == vec![entry.log_id.index as u8; data.len()], "entry {}", entry.log_id);
             data.len()
         }
         _ => 0,

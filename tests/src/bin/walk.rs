@@ -110,17 +110,12 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What cargo reads there; it goes before the profiles of the clone. `lto` is as in the clone, so that what is compiled for the
-/// clone is not compiled again for packages beside it.
+/// The profile of the workspace, for the packages beside the clone too. So their dependencies are compiled only once.
 const PROFILE: &str = "[profile.dev]
-opt-level = 0
 debug = false
 lto = \"off\"
-
-[profile.dev.package]
-'*' = { opt-level = 0 }
-openraft-adapters = { opt-level = 0 }
-openraft-engine = { opt-level = 0 }
+incremental = false
+codegen-units = 4
 ";
 
 /// A directory that lasts as long as the walk. Its name is the same each time, so that compiling leaves no more behind in

@@ -85,6 +85,7 @@ fn build_in(place: &Path, source: &Path, name: &str, options: &[&str]) -> Result
             ("CARGO_PROFILE_DEV_OPT_LEVEL", "0"),
             ("CARGO_PROFILE_DEV_DEBUG", "false"),
             ("CARGO_PROFILE_DEV_LTO", "off"),
+            ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "4"),
             ("CARGO_INCREMENTAL", "0"),
         ])
         .status();
