@@ -1,5 +1,5 @@
-//! What ends an example that serves: Ctrl-C, SIGTERM, the end of its terminal, and the end of standard input where that was
-//! asked for.
+//! Tells a server when to stop: on Ctrl-C, on SIGTERM, when its terminal closes, and optionally when its standard input
+//! ends.
 
 use std::io::Read;
 
@@ -17,7 +17,7 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// From now on signals end nothing by themselves.
+    /// Installs the signal handlers. From now on, these signals no longer end the process by themselves.
     pub(crate) fn listen(with_stdin: bool) -> Result<Self, String> {
         let listen = |kind| signal(kind).map_err(|e| format!("signals cannot be received: {e}"));
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -30,7 +30,7 @@ impl Stop {
         })
     }
 
-    /// From now on SIGHUP calls `reload` instead, as services expect it. But a process with a terminal still ends with it.
+    /// From now on, SIGHUP calls `reload`, as is usual for services. A process with a terminal still stops on it.
     #[allow(dead_code, reason = "not every example has something to load again")]
     pub(crate) fn reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -69,8 +69,8 @@ impl Stop {
     }
 }
 
-/// Whether SIGHUP ends the process of this `/proc/PID/status`. Whoever starts one with `nohup` has it ignored, and listening
-/// would undo that. Where the system does not say, the signal is left as it is.
+/// Whether SIGHUP ends the process with this `/proc/PID/status`. `nohup` sets it to be ignored, and a handler would
+/// undo that. If the status does not say, no handler is installed.
 fn hangup_ends(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
@@ -78,13 +78,13 @@ fn hangup_ends(status: &str) -> bool {
     ignored.is_some_and(|mask| mask & 1 == 0)
 }
 
-/// Whether the process of this `/proc/PID/stat` has no terminal. Where the system does not say, it may have one.
+/// Whether the process with this `/proc/PID/stat` certainly has no terminal.
 fn has_no_terminal(stat: &str) -> bool {
     // The name of the program is in parentheses and may contain anything. After it come the state, three ids and the terminal.
     stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(4)) == Some("0")
 }
 
-/// Standard input is read on a thread of its own, which nobody waits for: a blocking read cannot be given up.
+/// Reads standard input on a detached thread, because a blocking read cannot be cancelled.
 fn stdin_end() -> oneshot::Receiver<()> {
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! What holds for every input.
+//! The checks that a decoder must pass with any input.
 
 use allocation_counter::measure;
 
@@ -7,8 +7,8 @@ use crate::Decoder;
 /// Gives `input` to the decoder.
 ///
 /// # Panics
-/// If the decoder does; if it holds more memory at a time than the input justifies; if what it reads, encoded as its
-/// encoder would, is not read again as the same.
+/// If the decoder panics, or uses more memory than is allowed for this input, or if its result changes when it is
+/// encoded and decoded again.
 pub fn check(decoder: &Decoder, input: &[u8]) {
     let Ok(canonical) = decode(decoder, input) else { return };
     match decode(decoder, &canonical) {
@@ -26,7 +26,7 @@ pub fn check(decoder: &Decoder, input: &[u8]) {
     }
 }
 
-/// What the decoder makes of the input, within the memory that it may take.
+/// Decodes the input, and checks how much memory this took.
 pub(crate) fn decode(decoder: &Decoder, input: &[u8]) -> Result<Vec<u8>, String> {
     let mut decoded = Err(String::new());
     let held = measure(|| decoded = (decoder.decode)(input)).bytes_max;

@@ -17,7 +17,7 @@ pub struct Golden {
     read: Read,
 }
 
-/// Says what is wrong with the value that some bytes are read as.
+/// Decodes bytes. Returns an error if the result is not the expected value.
 type Read = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 
 impl Golden {
@@ -52,11 +52,12 @@ impl Golden {
     }
 }
 
-/// Compares what the file at `path` keeps with how this program writes and reads these values. With `GOLDEN_WRITE=1` a
-/// file that is missing is written, below the lines of `about`; one that is there never is.
+/// Checks that this program writes and reads these values as the file at `path` has them. With `GOLDEN_WRITE=1`, a
+/// missing file is created, with `about` as its heading. An existing file is never changed.
 ///
 /// # Panics
-/// If a value is written as other bytes, or read as another value, or stands on one side only: with the name of each.
+/// If a value is written or read differently, or is missing from the file or the list. The message names each such
+/// value.
 pub fn check_golden(path: &Path, about: &str, values: &[Golden]) {
     if !path.exists() && std::env::var_os("GOLDEN_WRITE").is_some_and(|wanted| wanted == "1") {
         let about: String = about.lines().map(|line| format!("# {line}\n")).collect();
@@ -75,7 +76,7 @@ pub fn check_golden(path: &Path, about: &str, values: &[Golden]) {
     );
 }
 
-/// What differs, each in words.
+/// A message for each difference.
 fn differences(text: &str, values: &[Golden]) -> Vec<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
     let mut kept: BTreeMap<&str, &str> =

@@ -1,7 +1,7 @@
-//! Hostile input: what every decoder must keep whatever bytes it is given, and bytes to give it. And the opposite: bytes
-//! that an earlier release wrote, which must be read for ever.
+//! Tests for decoders: generators of damaged input, and the rules that a decoder must follow with any input. Also
+//! golden data: bytes of an earlier release, which must stay readable.
 //!
-//! A crate that reads bytes which others wrote lists its decoders ([`Decoder`]), and a test of it feeds them all:
+//! Each crate that decodes foreign bytes lists its decoders ([`Decoder`]), and one of its tests checks them all:
 //!
 //! ```
 //! openraft_hostile::feed_all(openraft_adapters::fuzzing::DECODERS);
@@ -11,8 +11,8 @@
 //!
 //! # Layout
 //!
-//! - [`check`]: one input; what holds for all of them. `seeds`: what holds for inputs that an encoder wrote.
-//! - [`Mutation`]: how a valid input is spoilt. [`inputs`]: spoilt, spliced and random ones.
+//! - [`check`]: the rules for any input. `seeds`: the rules for valid input.
+//! - [`Mutation`]: a change that damages valid input. [`inputs`]: damaged, spliced and random inputs.
 //! - [`Golden`]: a value whose bytes are kept. [`check_golden`]: a file of them.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -41,12 +41,12 @@ const CASES: u32 = 10_000;
 /// Where all decoders are listed.
 const PAGE: &str = "docs/hostile-input.md";
 
-/// Checks each decoder with its seeds, and with inputs made of them. The same inputs every time; `PROPTEST_CASES` makes
-/// them more.
+/// Checks each decoder with its seeds, and with mutations of them. The inputs are the same every time. `PROPTEST_CASES`
+/// sets their number.
 ///
 /// # Panics
-/// If one does not keep what it must: with the decoder's name, and the shortest input found that shows it. If it has no
-/// fuzz target, or is not listed in `docs/hostile-input.md`.
+/// If a decoder breaks a rule; the message has its name and the shortest failing input that was found. Also if it has
+/// no fuzz target, or is not listed in `docs/hostile-input.md`.
 pub fn feed_all(decoders: &[Decoder]) {
     assert!(!decoders.is_empty(), "no decoder is listed");
     for decoder in decoders {

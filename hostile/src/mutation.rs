@@ -1,4 +1,4 @@
-//! How a valid input is spoilt, and inputs spoilt so.
+//! Generates damaged input from valid input.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -16,15 +16,15 @@ pub enum Mutation {
     Set(Index, u8),
     /// It ends there.
     Cut(Index),
-    /// The bytes between two places are gone.
+    /// Removes the bytes between two positions.
     Remove(Index, Index),
-    /// The bytes between two places come twice.
+    /// Repeats the bytes between two positions.
     Repeat(Index, Index),
-    /// The bytes between two places come again at a third.
+    /// Copies the bytes between two positions to a third.
     Move(Index, Index, Index),
-    /// These bytes come in between.
+    /// Inserts these bytes.
     Insert(Index, Vec<u8>),
-    /// A number, as length fields are, stands over what was there.
+    /// Overwrites bytes with a number, encoded like a length field.
     Number(Index, Vec<u8>),
 }
 
@@ -85,7 +85,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
     ]
 }
 
-/// Numbers at which something may go wrong, in every way in which a length is written here.
+/// Boundary values, in each encoding that this project uses for lengths.
 fn number() -> impl Strategy<Value = Vec<u8>> {
     let edges =
         select(vec![0, 1, 127, 128, 255, 1 << 16, (1 << 31) - 1, 1 << 31, u64::from(u32::MAX), u64::MAX]);
@@ -111,8 +111,8 @@ fn varint(mut number: u64) -> Vec<u8> {
     out
 }
 
-/// Mostly a seed with one to four changes, now and then the beginning of one with the end of another, or bytes without
-/// any sense.
+/// Mostly a seed with one to four mutations. Sometimes the beginning of one seed with the end of another, or random
+/// bytes.
 pub fn inputs(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let seed = || select(seeds.clone());
     let mutated = (seed(), vec(mutation(), 1..5)).prop_map(|(mut input, changes)| {

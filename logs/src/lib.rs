@@ -1,8 +1,8 @@
-//! What the programs of this workspace log: to standard error, at the levels that `RUST_LOG` sets, with colours on a
-//! terminal unless `NO_COLOR` is set.
+//! Logging for the programs of this workspace. It goes to standard error, at the levels that `RUST_LOG` sets, with
+//! colours on a terminal unless `NO_COLOR` is set.
 //!
-//! It takes levels and targets, `warn,openraft_core=debug`. Spans and fields could be had from the `env-filter` of
-//! `tracing-subscriber`, which brings an engine for regular expressions: a tenth of what a first build compiles.
+//! `RUST_LOG` takes levels and targets, such as `warn,openraft_core=debug`, but no spans or fields. These need the
+//! `env-filter` of `tracing-subscriber`, whose regular expressions would make a first build a tenth longer.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal;
@@ -13,7 +13,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 const VARIABLE: &str = "RUST_LOG";
 
-/// Logs to standard error from now on: what `RUST_LOG` asks for, or `otherwise` where it is not set or not understood.
+/// Starts logging to standard error, with the filter in `RUST_LOG`. If that is not set or not valid, with `otherwise`.
 ///
 /// # Panics
 /// If the process logs already, or `otherwise` is not understood.
@@ -33,7 +33,7 @@ pub fn start(otherwise: &str) {
     tracing_subscriber::registry().with(lines).with(chosen).init();
 }
 
-/// Whether the value of `NO_COLOR` asks for none: any does but the empty one, as no-color.org has it.
+/// Whether `NO_COLOR` turns colours off. According to no-color.org, any value does that is not empty.
 fn declines_colours(no_color: Option<&OsStr>) -> bool {
     no_color.is_some_and(|value| !value.is_empty())
 }

@@ -55,7 +55,7 @@ impl FromStr for ClusterList {
             let part = part.trim();
             let (id, address) =
                 part.split_once('=').ok_or_else(|| ClusterListError::NotAPair(part.to_owned()))?;
-            // The default id names nobody in the log, so no node may carry it.
+            // In the log, the id 0 means "no node". So no node may have it.
             let id = match id.trim().parse::<u64>() {
                 Ok(id) if id > 0 => id,
                 _ => return Err(ClusterListError::BadId(id.to_owned())),

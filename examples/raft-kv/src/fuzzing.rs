@@ -103,7 +103,7 @@ const REQUESTS: Decoder = Decoder {
     memory_per_byte: 40,
 };
 
-/// A letter that says which, and the path and query string of a read, a write or a list.
+/// The input is a letter for read, write or list, followed by the path and the query string.
 fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
     let (which, path) = text.split_at_checked(1).ok_or("no path")?;
@@ -131,7 +131,7 @@ const ANSWERS: Decoder = Decoder {
     memory_per_byte: 200,
 };
 
-/// A digit that says which, and the JSON body of an answer that a client is given.
+/// The input is a digit for the kind of answer, followed by its JSON body.
 fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
     fn json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, String> {
         serde_json::from_slice(body).map_err(|error| error.to_string())
@@ -150,7 +150,7 @@ fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
         b'1' => text(&json::<WriteAnswer>(body)?),
         b'2' => {
             let mut status: NodeStatus = json(body)?;
-            // They are passed on and never looked at; not every number of JSON is read as it is written.
+            // Clients only pass the details on, and some JSON numbers change when they are read and written again.
             status.details.clear();
             text(&status)
         }
@@ -159,7 +159,7 @@ fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
         b'5' => text(&json::<TransferAnswer>(body)?),
         b'6' => {
             let page: Page = json(body)?;
-            // What a value says it is need not be so.
+            // A value may not have the encoding that it claims.
             page.keys.iter().for_each(|listed| drop(listed.value()));
             text(&page)
         }
@@ -255,7 +255,8 @@ const IMPORT: Decoder = Decoder {
     memory_per_byte: 200,
 };
 
-/// A letter for the format, and the input of an import. What is recognised is written as lines.
+/// The input is a letter for the format, followed by the file to import. If the format is recognised, the pairs are
+/// written as lines.
 fn import(input: &[u8]) -> Result<Vec<u8>, String> {
     let (&which, text) = input.split_first().ok_or("no input")?;
     let format = match which {
@@ -313,15 +314,15 @@ const COMMAND_LINE: Decoder = Decoder {
     },
     guarded: false,
     cut: Cut::Anything,
-    // The command line that there is, described.
+    // The memory for clap's description of the command line.
     memory_base: 2 * 1024 * 1024,
     memory_per_byte: 1000,
 };
 
-/// Arguments, one a line. What they come to is not written again: they are what is read.
+/// The input has one argument on each line. There is no encoder, so the arguments themselves are the result.
 fn command_line(input: &[u8]) -> Result<Vec<u8>, String> {
     thread_local! {
-        /// Kept, as it takes longer to describe the command line than to read one.
+        /// Cached, because building it takes longer than parsing a command line.
         static DESCRIPTION: RefCell<clap::Command> = RefCell::new(Cli::command());
     }
     let arguments = std::iter::once(&b"raft-kv"[..]).chain(input.split(|byte| *byte == b'\n'));

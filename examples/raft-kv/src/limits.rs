@@ -1,4 +1,4 @@
-//! How long keys and values may be, and what is said of those that are longer.
+//! The limits on the length of keys and values, and their errors.
 
 use crate::exit::Failure;
 
@@ -8,7 +8,7 @@ pub(crate) const MAX_KEY_BYTES: usize = 1024;
 /// The longest value, in bytes.
 pub(crate) const MAX_VALUE_BYTES: usize = 1024 * 1024;
 
-/// What a proposal may weigh besides its key and value: tags and lengths.
+/// The bytes of a proposal besides its key and value: tags and lengths.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// A key or value that is refused.

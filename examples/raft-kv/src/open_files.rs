@@ -2,14 +2,14 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What is left to the store, its log and everything that is no connection.
+/// File descriptors that are reserved for the store and everything else that is no connection.
 const OTHER_FILES: u64 = 64;
 
-/// More connections than this serve nobody: their buffers would take the memory that entries need.
+/// With more connections, their buffers would take the memory that entries need.
 const MAX_CONNECTIONS: u64 = 16_384;
 
-/// Raises the limit as far as the system permits without asking, which is often from 1,024 to many more, and returns
-/// how many connections there may be.
+/// Raises the soft limit on open files, which is often 1,024, as far as the hard limit allows. Returns how many
+/// connections there may be.
 pub(crate) fn make_room_for_connections() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();

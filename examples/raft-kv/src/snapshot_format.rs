@@ -1,6 +1,5 @@
-//! What a snapshot of the state looks like: a version, the last log index, the number of keys, then one record for each
-//! key in order.
-//! Checksums and length are the store's business; this format says only what the bytes mean.
+//! The format of a snapshot: a version, the last log index, the number of keys, then one record for each key in order.
+//! The store adds checksums and the length.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ const VERSION: u8 = 2;
 /// Version, applied index (the largest: none), number of keys.
 const HEADER_BYTES: usize = 1 + 8 + 8;
 const NOTHING_APPLIED: u64 = u64::MAX;
-/// The most that a key, its value and what stands around them take.
+/// The most bytes in one record.
 const MAX_RECORD_BYTES: usize = MAX_KEY_BYTES + MAX_VALUE_BYTES + COMMAND_OVERHEAD_BYTES;
 /// About how much is written and read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -109,7 +108,7 @@ fn read(input: &mut dyn Read, mut restorer: Restorer) -> io::Result<KvState> {
     }
 }
 
-/// Takes a snapshot's content in pieces of any size and becomes the state.
+/// Builds the state from a snapshot's content, which may come in pieces of any size.
 #[derive(Default)]
 struct Restorer {
     state: KvState,
@@ -117,7 +116,7 @@ struct Restorer {
     /// Whether the records are only counted and not kept.
     only_counts: bool,
     counted: u64,
-    /// What has come and is not yet a whole record.
+    /// The beginning of a record that is not complete yet.
     pending: Vec<u8>,
 }
 
@@ -143,7 +142,7 @@ impl Restorer {
         }
         while let Some((length, tail)) = rest.split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length);
-            // All that comes before its end is kept in memory.
+            // Check the length first, because the whole record is kept in memory.
             if length as usize > MAX_RECORD_BYTES {
                 return Err(FormatError::TooLong(length));
             }

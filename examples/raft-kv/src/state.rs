@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot_format::{Chunks, check, restore};
 
-/// What is proposed. Stored in the log, so variants are only ever added at the end.
+/// A change of the state. Commands are stored in the log, so add new variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Sets a key.
@@ -33,7 +33,7 @@ pub enum Reply {
     OtherVersion { current: u64 },
 }
 
-/// The version of a key that is not there. No key that is there has it: the entry at index 0 is the membership.
+/// The version of a key that does not exist. No write has this index, because entry 0 is the first membership.
 pub(crate) const NO_VERSION: u64 = 0;
 
 /// A value and its version: the index of the log entry that wrote it, the same on every node, and never the same twice.
@@ -43,8 +43,8 @@ pub struct Versioned {
     pub version: u64,
 }
 
-/// The keys and values. A clone takes no longer for many keys than for one, because it shares them: a snapshot or an export is
-/// written from it while entries are applied to the original. What is changed meanwhile is copied.
+/// The keys and values. Cloning takes constant time, because clones share the tree and copy only the parts that change.
+/// So a snapshot or an export is written from a clone while entries are applied to the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvState {
     entries: OrdMap<Arc<str>, Versioned>,
@@ -148,7 +148,7 @@ impl KvState {
         self.next_with_prefix("", after)
     }
 
-    /// The same of the keys that begin with `prefix`.
+    /// The same, but only the keys that begin with `prefix`.
     pub(crate) fn next_with_prefix<'a>(
         &'a self,
         prefix: &'a str,

@@ -1,4 +1,4 @@
-//! What server and client say to each other: paths, headers and JSON bodies, written once for both sides.
+//! The paths, headers and JSON bodies that server and client share.
 
 use std::borrow::Cow;
 
@@ -30,7 +30,7 @@ pub(crate) const VERSION_HEADER: &str = "x-raft-kv-version";
 /// The log index of the last write in what the answering node exports.
 pub(crate) const APPLIED_INDEX_HEADER: &str = "x-raft-kv-applied-index";
 
-/// Letters, digits and these stay as they are in a path.
+/// The characters that are percent-encoded in a path: all except letters, digits and the ones removed here.
 const KEY_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// The path of a key.
@@ -51,10 +51,10 @@ pub(crate) enum Consistency {
     /// It sees every write that was acknowledged before it began. The client asks the leader.
     #[default]
     Linearizable,
-    /// The same, without a round of messages while the followers' promises to the leader stand: trusts clocks, and is
-    /// `linearizable` unless the leader runs with --lease-reads.
+    /// The same, without a round of messages while the leader has a lease. This trusts clocks. Unless the leader runs
+    /// with --lease-reads, it is `linearizable`.
     Lease,
-    /// The same, but the client asks any node, which asks the leader how far it must be.
+    /// The same, but the client asks any node. That node asks the leader what is committed, and applies it first.
     Follower,
     /// It sees what the node that is asked has applied, which may be old.
     Stale,
@@ -159,7 +159,7 @@ impl Listed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(crate) keys: Vec<Listed>,
-    /// If more follow: the last of these, after which the next page is asked for.
+    /// If more keys follow: the last key of this page. Ask for the keys after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) next_after: Option<String>,
 }

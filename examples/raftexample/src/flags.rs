@@ -22,7 +22,7 @@ pub(crate) struct Flags {
     pub(crate) snapshot_entries: u64,
 }
 
-/// The arguments as clap takes them. Programs in Go, as the original, take `-id` as well as `--id`.
+/// Converts `-id` to `--id` for clap. etcd's example is written in Go, and accepts both.
 pub(crate) fn with_two_dashes(arguments: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
     arguments.map(|argument| match argument.strip_prefix('-') {
         Some(name) if name.len() > 1 && name.starts_with(|first: char| first.is_ascii_lowercase()) => {
@@ -65,7 +65,7 @@ impl Flags {
 /// `host:port` of a peer's URL.
 ///
 /// # Errors
-/// What a URL should look like.
+/// If it is no such URL. The text shows the expected form.
 pub(crate) fn parse_url(url: &str) -> Result<String, String> {
     let address = url.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest));
     let valid = address.filter(|address| {

@@ -37,7 +37,7 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
     let end = rest.iter().position(|byte| *byte == b'\n').ok_or("no end of the path")?;
     let uri: Uri = Uri::try_from(&rest[..end]).map_err(|error| error.to_string())?;
     let body = &rest[end + 1..];
-    // Of a request that is passed on by a proxy there is no more than this either.
+    // A request that comes through a proxy also has such a path.
     if !uri.path().starts_with('/') {
         return Err("no path".to_owned());
     }

@@ -11,7 +11,7 @@ use openraft_node::{Consistency, Node, ReadError, WriteError};
 use crate::flags::parse_url;
 use crate::store::{Command, Store};
 
-/// An answer other than the one that was hoped for: a status and a sentence.
+/// An error for the client: a status and a message.
 pub(crate) struct Failure(StatusCode, pub(crate) String);
 
 impl IntoResponse for Failure {
@@ -29,7 +29,7 @@ impl From<WriteError> for Failure {
             | WriteError::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
             WriteError::Refused { .. } => StatusCode::CONFLICT,
             WriteError::OutcomeUnknown { .. } => StatusCode::GATEWAY_TIMEOUT,
-            // An error of a later release: nothing can be said of the outcome.
+            // An error that a later release has added. The outcome is unknown.
             _ => StatusCode::GATEWAY_TIMEOUT,
         };
         Self(status, error.to_string())
@@ -57,7 +57,7 @@ fn bad_request(sentence: String) -> Failure {
     Failure(StatusCode::BAD_REQUEST, sentence)
 }
 
-/// Every path is a key, so that there is nothing to route by but the method.
+/// Every path is a key, so requests are routed only by their method.
 pub(crate) fn router(node: Node<Store>) -> Router {
     Router::new().fallback(answer).with_state(node)
 }
@@ -82,7 +82,7 @@ fn done() -> Result<Response, Failure> {
 }
 
 async fn put(node: &Node<Store>, uri: &Uri, value: Bytes) -> Result<Response, Failure> {
-    // A value of its own: what came is a part of the connection's buffer.
+    // Copy the value, so that it does not keep the connection's whole buffer in memory.
     let value = Bytes::copy_from_slice(&value);
     node.write(Command::Put { key: key_of(uri), value }).await?;
     done()
@@ -122,10 +122,10 @@ pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, Failure> {
     }
 }
 
-/// Announces a node, which is admitted when it asks. Whoever is a member already stays one.
+/// Announces a node, so that it is admitted when it asks to join. If it is a member already, it stays one.
 async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, Failure> {
     let (id, address) = announced(uri, body)?;
-    // With it this node knows of every change of the members that was finished before.
+    // After this read, the node knows every membership change that was finished before.
     node.read(String::new(), Consistency::Linearizable).await?;
     let member = {
         let metrics = node.raft().metrics();
@@ -153,10 +153,10 @@ pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), Failure
     Ok((id, parse_url(url.trim()).map_err(bad_request)?))
 }
 
-/// Removes a member; who is none is gone already.
+/// Removes a member. Succeeds too if the node is no member.
 async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, Failure> {
     let id = id_of(uri)?;
-    // First, or it could ask and be admitted again at once.
+    // Withdraw its announcement first. Otherwise it could join again at once.
     node.write(Command::Withdraw { id }).await?;
     node.remove_member(id).await?;
     done()

@@ -5,9 +5,9 @@
 //! - [`flags`]: the command line; [`signals`]: what ends the program. [`store`]: the replicated state. [`http`]: the clients' interface.
 //! - Here: a node starts, serves, and ends: when it is told to, or when it was removed from its cluster.
 
-// The program runs on real clocks, threads and sockets; the rules that these lints guard are for what is simulated.
+// These lints are for code that runs in the simulation. This program uses real clocks, threads and sockets.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// The layout above names what is private: nobody depends on this crate but its own program.
+// The layout above links to private modules. Only this crate's own program uses it.
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod flags;
@@ -45,7 +45,7 @@ pub async fn main() -> ExitCode {
     match run(&flags).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody may read it any more.
+            // Standard error may be closed.
             let _ = writeln!(std::io::stderr(), "raftexample: {error}");
             ExitCode::FAILURE
         }
@@ -57,7 +57,7 @@ async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
     let own = flags.own_address()?;
     let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
-    // Without IPv6 the first fails.
+    // Fall back to IPv4 on machines without IPv6.
     let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, flags.port)).await {
         Err(error) if error.kind() != ErrorKind::AddrInUse => {
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, flags.port)).await
@@ -70,7 +70,7 @@ async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
     tracing::info!(%clients, "clients are served");
     let (end, ended) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
-        // An error is the end of whoever could have said so: a stop as well.
+        // Stop too if the sender was dropped.
         let _ = ended.await;
     });
     let server = tokio::spawn(serving.into_future());
@@ -97,7 +97,7 @@ async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>
     Ok(builder.start().await?)
 }
 
-/// Until the node is told to end or was removed. An error is its own end.
+/// Waits until the node is told to stop, or was removed. Returns an error if the node has failed.
 async fn until_end(node: &Node<Store>, stop: &mut Stop) -> Result<(), Box<dyn Error>> {
     let mut metrics = node.raft().metrics();
     tokio::select! {
@@ -106,7 +106,7 @@ async fn until_end(node: &Node<Store>, stop: &mut Stop) -> Result<(), Box<dyn Er
         _ = metrics.wait_for(|metrics| metrics.removed) => {
             tracing::info!("stopping: this node was removed from its cluster");
         }
-        // It may not join, for good.
+        // The cluster has permanently refused this node.
         Err(error) = node.ready() => return Err(error.into()),
         () = stop.wanted() => {}
     }

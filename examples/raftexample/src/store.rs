@@ -1,4 +1,4 @@
-//! `Store`: what is replicated: the values, and who may join.
+//! `Store`: the replicated state. It has the values, and the nodes that may join.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -28,7 +28,7 @@ pub(crate) enum Command {
         id: u64,
         address: String,
     },
-    /// It may not, any more.
+    /// The node may no longer join.
     Withdraw {
         id: u64,
     },
@@ -69,7 +69,7 @@ impl App for Store {
 }
 
 impl Store {
-    /// Whether the node may join; if not, what is to be done first.
+    /// Checks whether the node may join. The error says what to do first.
     pub(crate) fn admits(&self, id: u64, address: &str) -> Result<(), String> {
         match self.announced.get(&id) {
             Some(announced) if announced == address => Ok(()),

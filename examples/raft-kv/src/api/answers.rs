@@ -1,4 +1,5 @@
-//! What the node's errors are in the interface's own, for writes and for reads; and whether this node is the one to ask.
+//! Converts the node's errors into errors of the HTTP interface, and refuses requests that the client wants to send to
+//! the leader.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::wire::{Consistency, ErrorCode, NO_FORWARD_HEADER, SNAPSHOT_PATH};
 
 use super::errors::ApiError;
 
-/// Refuses a request that only a leader carries out, where another node leads and the asker wants to find it itself.
+/// Refuses a request that needs the leader, if another node leads and the client has asked not to forward it.
 pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> Result<(), ApiError> {
     let (me, leader) = {
         let metrics = node.raft().metrics();
@@ -21,7 +22,7 @@ pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> 
         (metrics.id, metrics.current_leader)
     };
     let node = node.raft_node();
-    // One that was removed says that, and no more.
+    // A removed node goes on to answer that it was removed, and names no leader.
     if leader == Some(me) || !headers.contains_key(NO_FORWARD_HEADER) || node.why_no_member().is_some() {
         return Ok(());
     }
@@ -46,7 +47,7 @@ pub(super) async fn orders_here_only_if_leader(
     }
 }
 
-/// Makes sure that this node's state is as fresh as was asked for. Without leases a read by lease costs a round of
+/// Waits until this node's state is as fresh as the client wants. If leases are off, a read by lease costs a round of
 /// messages.
 pub(super) async fn make_fresh(node: &Node<KvState>, wanted: Consistency) -> Result<(), ApiError> {
     let wanted = match wanted {
@@ -75,7 +76,7 @@ pub(super) async fn make_fresh(node: &Node<KvState>, wanted: Consistency) -> Res
     })
 }
 
-/// What the library advises to set, and the option of `serve` that does so. There is none for the last two.
+/// Settings that the library's errors mention, each with the option of `serve` for it. The last two have no option.
 const OPTIONS: [(&str, &str); 3] = [
     ("memory_budget_bytes", "--memory-budget-mb"),
     (" (or raise max_uncommitted_bytes)", ""),
@@ -86,7 +87,7 @@ fn with_options(advice: String) -> String {
     OPTIONS.iter().fold(advice, |advice, (setting, option)| advice.replace(setting, option))
 }
 
-/// A write that was not carried out, in words that say which of the two it is: not done, or not known.
+/// The error for a failed write. It says whether the write certainly had no effect, or its outcome is unknown.
 pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
     let within = HumanTime(Duration::from_millis(node.raft_node().config().write_timeout_ms));
     let (code, message) = match error {
@@ -107,7 +108,7 @@ pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
         WriteError::Refused { reason } => (ErrorCode::BadBody, reason),
         WriteError::NoMember { reason } => (ErrorCode::NotReady, reason),
         WriteError::Stopped(fatal) => (ErrorCode::Stopped, fatal.to_string()),
-        // Of an error that this program does not know, it cannot say that nothing was written.
+        // After an error that this program does not know, the write may have taken effect.
         error => (ErrorCode::OutcomeUnknown, error.to_string()),
     };
     ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())

@@ -31,7 +31,7 @@ impl ApiError {
     }
 }
 
-/// What a key of this version has, in words.
+/// Describes the version of a key for an error message.
 pub(super) fn spoken(version: u64) -> String {
     match version {
         NO_VERSION => "no value".to_owned(),
@@ -39,8 +39,8 @@ pub(super) fn spoken(version: u64) -> String {
     }
 }
 
-/// The status for each code. Whoever reads only the status is misled in no important matter: 504 for what took too
-/// long, 503 for what will pass, 4xx for what the caller must change.
+/// The HTTP status for each code. It is enough to decide what to do: 504 is a timeout, 503 is temporary, and with 4xx
+/// the caller must change the request.
 pub(super) fn http_status(code: ErrorCode) -> StatusCode {
     match code {
         ErrorCode::NotFound | ErrorCode::UnknownRoute => StatusCode::NOT_FOUND,

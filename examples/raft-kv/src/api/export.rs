@@ -22,8 +22,7 @@ use super::errors::ApiError;
 /// About how much text is made at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The state of *this* node, unlike a get, which any node may answer: after it has applied all that the leader had
-/// committed when the request came.
+/// Exports the state of *this* node. It first applies everything that the leader had committed when the request came.
 pub(super) async fn export(State(node): State<Node<KvState>>, uri: Uri) -> Result<Response, ApiError> {
     make_fresh(&node, ReadQuery::of(&uri)?).await?;
     let view = node.peek(KvState::clone);

@@ -14,14 +14,15 @@ use crate::wire::{ErrorCode, ListQuery, Listed, MAX_PAGE_BYTES, Page};
 use super::answers::make_fresh;
 use super::errors::ApiError;
 
-/// What a key takes in a page besides itself and its value.
+/// The bytes of a page's entry, not counting its key and value.
 const ENTRY_BYTES: usize = 64;
 
-/// A page of the keys that begin with a prefix. Each page shows what there is when it is asked for.
+/// A page of the keys that begin with a prefix. Each page shows the state at the time of its own request.
 pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<Json<Page>, ApiError> {
     let query = query_of(&uri)?;
     make_fresh(&node, query.consistency).await?;
-    // Only what shares its bytes with the state is made while commands wait.
+    // No command is applied during `peek`. So only references to the values are taken here, and they are encoded
+    // afterwards.
     let (found, more) = node.peek(|state| page(state, &query));
     let next_after = found.last().filter(|_| more).map(|(key, _)| key.to_string());
     let keys = found
@@ -47,7 +48,7 @@ fn page(state: &KvState, query: &ListQuery) -> (Vec<(Arc<str>, Versioned)>, bool
 /// The query string of a list.
 pub(crate) fn query_of(uri: &Uri) -> Result<ListQuery, ApiError> {
     let written = uri.query().unwrap_or_default();
-    // The parser would take other bytes for the character that stands for them, and find nothing.
+    // The parser would replace invalid UTF-8 by U+FFFD, and the list would be empty without an error.
     let is_utf_8 = percent_decode_str(written).decode_utf8().is_ok();
     let query = Query::<ListQuery>::try_from_uri(uri).ok().filter(|_| is_utf_8);
     query.map(|Query(query)| query).ok_or_else(|| {

@@ -2,7 +2,7 @@
 //!
 //! # Layout
 //!
-//! - `errors`: every error as JSON with its status; `answers`: which of them the node's own are.
+//! - `errors`: every error as JSON with its status; `answers`: converts the node's errors into these.
 //! - `kv`: put, get, delete; `preconditions`: `If-Match` and `If-None-Match`.
 //! - `list`: keys by their prefix; `export`: everything.
 //! - Status, members, transfer of leadership and snapshots are the node's admin routes, here under `/v1` as well.
@@ -36,7 +36,7 @@ pub(crate) fn router(node: Node<KvState>) -> Router {
     let admin = node.raft_node().admin_routes();
     Router::new()
         .route("/v1/kv/{*key}", one_key.clone())
-        // Without a key, to say so instead of "unknown route".
+        // A request without a key gets an error that says so, instead of "unknown route".
         .route("/v1/kv/", one_key.clone())
         .route("/v1/kv", one_key)
         .route(LIST_PATH, get(list::list))

@@ -1,4 +1,4 @@
-//! Conditions as HTTP knows them: `If-Match` and `If-None-Match` (RFC 9110, 13.1.1 and 13.1.2). The tag of a key is its version
+//! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, 13.1.1 and 13.1.2). The tag of a key is its version
 //! in quotes.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -12,14 +12,14 @@ use super::errors::{ApiError, spoken};
 /// Which versions a header names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Tags {
-    /// `*`: any that the key has.
+    /// `*`: any version, if the key exists.
     Any,
-    /// These. Tags that no key of ours ever has are left out.
+    /// The listed versions. Tags that are no versions are left out.
     These(Vec<u64>),
 }
 
 impl Tags {
-    /// `weak` says whether a weak tag, `W/"…"`, counts: it does where nothing is changed.
+    /// `weak` says whether weak tags, `W/"…"`, count. They count only for reads.
     fn of(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Option<Self> {
         let mut found = None;
         for value in headers.get_all(name) {
@@ -53,7 +53,7 @@ pub(super) struct Preconditions {
 }
 
 impl Preconditions {
-    /// Those of a request that changes the key (`weak` is false), or reads it.
+    /// The conditions of a request. `weak` is true for a read, and false for a write.
     pub(super) fn of(headers: &HeaderMap, weak: bool) -> Self {
         Self { one_of: Tags::of(headers, &IF_MATCH, false), none_of: Tags::of(headers, &IF_NONE_MATCH, weak) }
     }

@@ -1,7 +1,7 @@
 //! The history of a run: one JSON object a line, one line an operation, for a checker to judge.
 //!
-//! Every value is written once: `c3-17`, the seventeenth of client 3, filled up with dots to the length that was asked
-//! for. The history leaves out the dots, and only where all of them are there: a value that is cut or damaged shows.
+//! Every value is unique: `c3-17` is the seventeenth of client 3. Dots pad it to the wanted length. The history leaves
+//! out the dots only if all of them are there, so that a truncated or damaged value is noticed.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -22,7 +22,8 @@ pub(super) const MIN_VALUE_BYTES: usize = 24;
 
 const FILLING: u8 = b'.';
 
-/// The bytes that are stored for the value `name`. One that is too long is cut; [`MIN_VALUE_BYTES`] never are.
+/// The bytes that are stored for the value `name`. A name longer than `size` is truncated, which never happens with at
+/// least [`MIN_VALUE_BYTES`].
 pub(super) fn value_bytes(name: &str, size: usize) -> Bytes {
     let mut value = Vec::with_capacity(size.max(name.len()));
     value.extend_from_slice(name.as_bytes());
@@ -30,15 +31,15 @@ pub(super) fn value_bytes(name: &str, size: usize) -> Bytes {
     value.into()
 }
 
-/// The name of a value that was read, or all of it where it is none of [`value_bytes`].
+/// The name of a value that was read. If [`value_bytes`] has not made it, the whole value.
 pub(super) fn value_name(value: &[u8], size: usize) -> String {
     let end = value.iter().position(|byte| *byte == FILLING).unwrap_or(value.len());
     let whole = value.len() == size && value[end..].iter().all(|byte| *byte == FILLING);
     String::from_utf8_lossy(if whole { &value[..end] } else { value }).into_owned()
 }
 
-/// Nanoseconds that only grow, counted from 1970 as this machine's clock was when the run began, so that the times of
-/// other records of the same machine can be compared with them.
+/// A monotonic clock in nanoseconds since 1970. It reads the system time once, so that its times can be compared with
+/// other records of the same machine.
 pub(super) struct Clock {
     started: Instant,
     started_ns: u64,
@@ -66,7 +67,7 @@ pub(super) struct Begun {
     pub(super) client: usize,
     pub(super) op: Op,
     pub(super) key: String,
-    /// What a write is to store.
+    /// The value that a write stores.
     pub(super) value: Option<String>,
     /// What a cas expects to find; `None` is no value.
     pub(super) expect: Option<String>,
@@ -125,7 +126,7 @@ impl History {
         });
     }
 
-    /// Hands what was written so far to the system.
+    /// Flushes the buffered lines to the file.
     pub(super) fn flush(&self) {
         self.with(BufWriter::flush);
     }

@@ -1,4 +1,4 @@
-//! Of a hundred operations, how many are of which kind.
+//! The share of each kind of operation, in percent.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,13 +2,13 @@
 //!
 //! # Layout
 //!
-//! - `options`, `mix`: what is to be done.
+//! - `options`, `mix`: the settings of a run.
 //! - `worker`: one client, and what all of them share.
 //! - `outcome`: what an answer means; `history`: every operation as a line; `stats`: counts and times.
 //! - `progress`: the line on the terminal.
 //!
-//! The clients are tasks of one thread: the machine that is measured is often the one that measures, and work that moves
-//! between threads costs more than the operations themselves.
+//! All clients are tasks on one thread. They often share the machine with the servers, and moving tasks between threads
+//! would cost more than the operations themselves.
 
 mod history;
 mod mix;
@@ -44,7 +44,7 @@ use worker::{Keys, Load};
 /// How long an endpoint may take to answer before the run begins, however little time an operation is given.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Runs the load and prints what came of it.
+/// Runs the load and prints the results.
 pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     options.validate()?;
     let room = make_room_for_connections();
@@ -65,7 +65,7 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = options.seed.unwrap_or(since_1970.subsec_nanos().into());
     let prefix = match history {
-        // A checker takes keys to have no value at first.
+        // Use new keys, because a checker assumes that keys have no value at first.
         Some(_) => format!("bench-{:x}-{:x}-", since_1970.as_micros(), std::process::id()),
         None => "bench-".to_owned(),
     };
@@ -115,7 +115,7 @@ async fn run(
         tokio::select! {
             biased;
             result = &mut all_ended => break result,
-            // What is in flight is still waited for, so that its outcome is known.
+            // Operations under way may finish, so that their outcome is known.
             () = stop.wanted() => load.stopping.store(true, Ordering::Relaxed),
             () = &mut progress => {}
         }
@@ -128,9 +128,8 @@ async fn run(
     result
 }
 
-/// For reads that any node serves: one client for each endpoint, which begins with that one. Where a history is to be
-/// judged, reads by lease are among them: clients that followed the leader would all have left it when it is deposed,
-/// which is when its lease is to be doubted.
+/// One client for each endpoint, for reads that any node serves. If a history is recorded, reads by lease use these
+/// clients too. Otherwise nobody would read from a deposed leader, and a wrong lease would go unnoticed.
 fn readers(options: &BenchOptions, access: &Access) -> Vec<Client> {
     let at_the_leader = match options.consistency {
         Consistency::Linearizable => true,
@@ -147,7 +146,7 @@ fn readers(options: &BenchOptions, access: &Access) -> Vec<Client> {
     (0..endpoints.len()).map(client).collect()
 }
 
-/// Fails if no endpoint answers: it is known at once that nothing will come of the run.
+/// Fails before the run begins if no endpoint answers.
 async fn someone_answers(client: &Client) -> Result<(), Failure> {
     let mut answers: FuturesUnordered<_> =
         client.endpoints().iter().map(|endpoint| node_status(client, endpoint)).collect();

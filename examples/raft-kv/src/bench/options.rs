@@ -1,4 +1,4 @@
-//! What `bench` is told, and what of it makes no sense.
+//! The options of `bench`, and their validation.
 
 use std::path::PathBuf;
 

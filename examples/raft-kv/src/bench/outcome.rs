@@ -1,4 +1,5 @@
-//! What an answer, or the lack of one, means for the operation. Pure: a history is worth what this is worth.
+//! Derives the outcome of an operation from its answer, or from the lack of one. A mistake here makes the history
+//! wrong, so this has no I/O and is easy to test.
 
 use crate::client::{Answered, CallError};
 use crate::wire::{ErrorBody, ErrorCode, VERSION_HEADER, WriteAnswer};
@@ -8,13 +9,13 @@ use super::mix::Op;
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// A write took effect; the key has this version since, if the answer was understood.
+    /// The write took effect. `version` is the key's new version, if the answer could be decoded.
     Written { version: Option<u64> },
     /// A read found this.
     Found { value: bytes::Bytes, version: Option<u64> },
     /// A read found that the key has no value.
     Absent,
-    /// The key had another version than the write asked for, this one if that was told; nothing was changed.
+    /// Nothing was changed, because the key had another version: `current`, if the answer states it.
     OtherVersion { current: Option<u64> },
     /// It certainly has no effect, now or later.
     Failed { reason: String },

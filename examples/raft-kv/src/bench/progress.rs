@@ -1,4 +1,4 @@
-//! How far a run is, as a line on a terminal that is written over.
+//! Shows the progress of a run in one line of the terminal.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What is counted while the load runs, and what is made of it at the end.
+//! The counters of a run, and the report that is computed from them.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(super) struct Stats {
 }
 
 struct Kind {
-    /// Of what was answered, in microseconds.
+    /// The latencies of answered operations, in microseconds.
     latency_us: Histogram<u64>,
     ok: u64,
     conflicts: u64,
@@ -36,7 +36,7 @@ struct Kind {
 
 impl Kind {
     fn new() -> Self {
-        // An hour, to three digits.
+        // Up to an hour, with three significant digits.
         let latency_us = Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("these bounds are in order");
         Self { latency_us, ok: 0, conflicts: 0, errors: 0, unknown: 0 }
     }
@@ -51,7 +51,7 @@ impl Kind {
 }
 
 impl Stats {
-    /// Counts from `started` on; what is answered before `end` makes the rate.
+    /// Counts from `started` on. Only operations that are answered before `end` count for the rate.
     pub(super) fn new(started: Instant, end: Instant) -> Self {
         Self {
             kinds: Op::ALL.map(|_| Kind::new()),
@@ -154,11 +154,11 @@ struct Named {
     figures: Figures,
 }
 
-/// Times are of what was answered: `ok` and `conflicts`.
+/// The latencies are those of answered operations: `ok` and `conflicts`.
 #[derive(Serialize)]
 struct Figures {
     ok: u64,
-    /// Compared and not set, for the key had another version.
+    /// How often a cas changed nothing, because the key had another version.
     conflicts: u64,
     /// Certainly not done.
     errors: u64,

@@ -22,13 +22,13 @@ use super::stats::Stats;
 pub(super) struct Load {
     /// Follows the leader.
     pub(super) client: Client,
-    /// Ask one endpoint each before any other; none if reads go to the leader.
+    /// One client for each endpoint, which asks that one first. Empty if reads go to the leader.
     pub(super) readers: Vec<Client>,
     pub(super) consistency: Consistency,
     pub(super) mix: Mix,
     pub(super) keys: Keys,
     pub(super) value_size: usize,
-    /// Between two operations of a client.
+    /// The pause between two operations of a client.
     pub(super) rest: Duration,
     pub(super) end: Instant,
     /// Set when the run is to end early.
@@ -38,11 +38,11 @@ pub(super) struct Load {
     pub(super) history: Option<History>,
 }
 
-/// The keys, and of each what was last seen in it.
+/// The keys, each with the last value that a client has seen.
 pub(super) struct Keys {
     prefix: String,
     count: usize,
-    /// Empty if nobody compares and sets.
+    /// Empty if the mix has no cas.
     seen: Mutex<Vec<Option<Seen>>>,
 }
 
@@ -54,7 +54,7 @@ struct Seen {
 }
 
 impl Keys {
-    /// `count` keys, whose names begin with `prefix`. Whoever uses `cas` wants `versions`.
+    /// `count` keys whose names begin with `prefix`. Set `versions` if the mix has cas.
     pub(super) fn new(prefix: String, count: usize, versions: bool) -> Self {
         Self { prefix, count, seen: Mutex::new(vec![None; if versions { count } else { 0 }]) }
     }
@@ -88,7 +88,7 @@ impl Keys {
     }
 }
 
-/// Works until the end of the run. `id` tells the clients apart, and with `seed` decides what this one draws.
+/// Runs one client until the end of the run. `id` and `seed` determine its random operations.
 pub(super) async fn work(load: Arc<Load>, id: usize, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed.wrapping_add(id as u64));
     let mut written = 0;
@@ -140,7 +140,7 @@ impl Load {
         }
     }
 
-    /// A write is sent again only if it was certainly not done: each is to take effect once at most.
+    /// Repeats a write only if it certainly had no effect, because each may take effect at most once.
     async fn send(&self, op: Op, client: usize, call: &Call) -> Result<Answered, CallError> {
         match op {
             Op::Get if self.readers.is_empty() => self.client.call(call, Repeat::Freely).await,

@@ -47,7 +47,7 @@ pub(crate) async fn delete(options: DeleteOptions) -> Result<(), Failure> {
 
 async fn write(client: &Client, call: &Call, if_version: Option<u64>) -> Result<WriteAnswer, Failure> {
     let repeat = match if_version {
-        // "No value" may come back, when somebody deletes the key: two attempts could both have their effect.
+        // If another client deletes the key between two attempts, both find no value, and both take effect.
         None | Some(NO_VERSION) => Repeat::OnlyIfNotDone,
         Some(_) => Repeat::WhileVersionStands,
     };

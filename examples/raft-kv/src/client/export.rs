@@ -9,8 +9,8 @@ use crate::wire::{self, Consistency};
 
 use openraft_ctl::download::download;
 
-/// Writes the state of the first endpoint that gives it. Once it has begun, a break is an error: another node's view
-/// may be of another moment.
+/// Writes the state of the first endpoint that answers. If the transfer breaks, this fails: another node cannot
+/// continue it, because its state may be from another time.
 pub(crate) async fn export(options: ExportOptions) -> Result<(), Failure> {
     let consistency = if options.stale { Consistency::Stale } else { Consistency::Follower };
     let call = Call::new(Method::GET, consistency.on(wire::EXPORT_PATH));
@@ -28,7 +28,7 @@ mod tests {
     use openraft_ctl::access::ClientAccess;
     use openraft_ctl::options::ClusterOptions;
 
-    /// Exports into `output` from a node that sends `sent` and then, of `length` bytes announced, no more.
+    /// Exports into `output` from a node that announces `length` bytes and sends only `sent`.
     async fn export_of(sent: &'static str, length: usize, output: &Path) -> Result<(), Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoints = vec![listener.local_addr().unwrap().to_string()];

@@ -17,7 +17,7 @@ pub(crate) fn write_line(out: &mut String, key: &str, value: &[u8]) {
     out.push('\n');
 }
 
-/// Writes a key as it stands in such a line.
+/// Writes a key with the same escapes.
 pub(crate) fn write_key(out: &mut String, key: &str) {
     let rest = key.strip_prefix('\u{feff}');
     if rest.is_some() {

@@ -12,7 +12,7 @@ use crate::wire::{self, Consistency, ErrorBody, ErrorCode, ListQuery, Listed, Pa
 
 use super::{Answered, CallError, Client, Repeat, lines};
 
-/// Sends a read to whom its consistency wants asked.
+/// Sends a read to the leader or to any node, depending on its consistency.
 async fn read(client: &Client, path: String, consistency: Consistency) -> Result<Answered, CallError> {
     let call = Call::new(Method::GET, path);
     match consistency {

@@ -1,5 +1,5 @@
-//! The demo's directory: the data of three nodes, and the base port they were formed with, which is part of what they
-//! know of one another and so cannot change.
+//! The demo's directory: the data of three nodes, and their base port. The port cannot change, because the membership
+//! contains it.
 
 use std::fs;
 use std::net::TcpListener;
@@ -30,7 +30,7 @@ pub(super) struct DemoDirectory {
 }
 
 impl DemoDirectory {
-    /// Takes `path` into use: a new or empty one with `base_port`, an old one with the port it has.
+    /// Opens `path`. A new or empty directory gets `base_port`; an existing one keeps its port.
     pub(super) fn open(path: &Path, base_port: Option<u16>) -> Result<Self, Failure> {
         let shown = path.display();
         let recorded = read_record(path)?;

@@ -29,7 +29,7 @@ const REFRESH: Duration = Duration::from_millis(500);
 const START_POLL: Duration = Duration::from_millis(100);
 /// When to show what the nodes wait for, if they still have no leader.
 const SLOW_START: Duration = Duration::from_secs(15);
-/// How long one node may take to say how it is.
+/// How long one node may take to send its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the demo until it is told to stop.
@@ -66,7 +66,7 @@ async fn show(directory: &DemoDirectory, nodes: &mut Nodes) -> Result<(), Failur
     loop {
         nodes.report_ended();
         let table = render(&statuses(&client).await);
-        // To the top, and away with all below: counting lines would go wrong where the terminal breaks long ones.
+        // Move to the top and clear the screen. Counting lines would fail if the terminal wraps long ones.
         say(format!("\x1b[H\x1b[J{table}\n{commands}{}", nodes.how_to_restart()))?;
         tokio::time::sleep(REFRESH).await;
     }
@@ -98,7 +98,7 @@ async fn statuses(client: &Client) -> Vec<Found> {
     futures::future::join_all(client.endpoints().iter().map(|endpoint| node_status(client, endpoint))).await
 }
 
-/// What to try, ready to be copied.
+/// Commands for the user to try.
 fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
     let program = nodes::program()?;
     let program = program.display();

@@ -1,7 +1,8 @@
 //! The demo's processes: `serve` of this same program, each with its log in a file.
 //!
-//! A node stops when its standard input ends, which the demo holds: so none outlives the demo, however that ends. Nodes
-//! are in process groups of their own, so that Ctrl-C reaches only the demo, which then stops them in order.
+//! A node stops when its standard input ends, and the demo holds the other end. So no node outlives the demo, even if
+//! it is killed. Each node has its own process group, so that Ctrl-C reaches only the demo, which then stops them in
+//! order.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
@@ -69,7 +70,7 @@ impl Nodes {
         self.nodes.iter().filter(|node| node.ended.is_some()).map(DemoNode::obituary).collect()
     }
 
-    /// Stops all of them: asks, waits, and kills what does not stop.
+    /// Tells all nodes to stop, waits, and kills those that still run.
     pub(super) async fn stop(&mut self) {
         for node in &mut self.nodes {
             drop(node.child.stdin.take());
@@ -118,7 +119,7 @@ impl DemoNode {
         if self.ended.is_some() {
             return false;
         }
-        // An error says that nothing is known of the child, and is no news.
+        // After an error, assume that the process still runs.
         self.ended = self.child.try_wait().ok().flatten();
         self.ended.is_some()
     }

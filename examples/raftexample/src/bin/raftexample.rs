@@ -1,4 +1,4 @@
-//! The program: all of it is in the library, so that what reads hostile input can be fuzzed.
+//! The program. Its code is in the library, so that its decoders can be fuzzed.
 
 fn main() -> std::process::ExitCode {
     raftexample::main()

@@ -1,8 +1,7 @@
 //! `import`: many keys, many writes in flight.
 //!
-//! Every key is written once, with the last value that the input has for it. Writing the same value of the same key
-//! again changes nothing that this import promises, so that here, and only here, a write whose outcome is unknown is
-//! sent again until it is acknowledged.
+//! Every key is written once, with its last value in the input. Writing the same value again does no harm to an import.
+//! So only this command repeats writes whose outcome is unknown, until they are acknowledged.
 //!
 //! `client::input` reads the file; `progress` counts and shows; `pace` says how many writes are in flight; this file
 //! sends.
@@ -29,13 +28,13 @@ use super::{CallError, Client, Repeat};
 use pace::Pace;
 use progress::Run;
 
-/// How long writes that are under way may take to end after Ctrl-C. Where the cluster serves, they need a moment.
+/// How long writes that are under way may take to finish after Ctrl-C. A healthy cluster needs much less.
 const LAST_WRITES: Duration = Duration::from_secs(1);
 
 /// Reads the input and writes all of it.
 pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
     let input = read_input(&options)?;
-    // JSON says itself where it ends.
+    // The JSON parser notices truncated input itself.
     let ends = input.last().is_none_or(|last| b"\n\r\0}]".contains(last));
     let Input { pairs, mut notes } = input::read(input, options.format)
         .map_err(|e| Failure::error(format!("the input is not understood, nothing was written: {e}")))?;
@@ -91,7 +90,7 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
         if let Err(error) = result
             && failure.is_none()
         {
-            // The others finish what they have in flight, so that the count at the end is exact, and take no more.
+            // The other writers take no more keys, but finish their writes, so that the final count is exact.
             lock(queue).stopped = true;
             failure = Some(error);
         }
@@ -99,14 +98,14 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
     failure.map_or(Ok(()), Err)
 }
 
-/// Stops the writers, and says what is written and what is not. Keys are taken in their order, so that one key tells it.
+/// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the boundary.
 async fn interrupted(mut writers: Writers, queue: &Queue, run: &Run) -> Failure {
     let (left, next) = {
         let mut queue = lock(queue);
         queue.stopped = true;
         (queue.pairs.len() as u64, queue.pairs.next())
     };
-    // What does not end in time is counted below.
+    // Writes that do not finish in time are counted below.
     let _ = tokio::time::timeout(LAST_WRITES, async { while writers.join_next().await.is_some() {} }).await;
     let written = run.acknowledged();
     let mut words = format!("interrupted: {written} of {} keys are written", run.total);
@@ -123,7 +122,7 @@ async fn interrupted(mut writers: Writers, queue: &Queue, run: &Run) -> Failure 
 type Writers = JoinSet<Result<(), Failure>>;
 type Queue = Arc<Mutex<Waiting>>;
 
-/// What no writer has taken yet.
+/// The pairs that no writer has taken yet.
 struct Waiting {
     pairs: btree_map::IntoIter<String, Bytes>,
     /// Nothing more is taken.

@@ -1,5 +1,5 @@
-//! How many writes an import has in flight: fewer when the cluster says that it has too much to do, and more again when it
-//! does not.
+//! Limits the writes that an import has in flight. The limit falls while the cluster reports overload, and rises again
+//! afterwards.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) struct Pace {
     turns: Semaphore,
-    /// How many turns there are, taken or not.
+    /// The present limit: the number of permits, taken or free.
     now: AtomicUsize,
     most: usize,
 }
@@ -17,13 +17,13 @@ impl Pace {
         Self { turns: Semaphore::new(most), now: AtomicUsize::new(most), most }
     }
 
-    /// The right to have one write in flight. Whoever waited longest is next.
+    /// Waits for the permit for one write. Writers get permits in the order in which they asked.
     pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
         self.turns.acquire().await.expect("it is never closed")
     }
 
-    /// The write of this turn is done. If the cluster had too much to do at first, the turn is not used again; each write that was
-    /// taken at once makes room for a further one.
+    /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it accepted
+    /// the write at once, one is added.
     pub(super) fn note(&self, turn: SemaphorePermit<'_>, waited: bool) {
         let changed = self.now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| match waited {
             true => (now > 1).then(|| now - 1),

@@ -87,7 +87,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// On a terminal a line that is written over; elsewhere a line now and then, for a log.
+/// Shows the progress. On a terminal it updates one line; otherwise it prints a line now and then.
 pub(super) async fn show(run: Arc<Run>) {
     let terminal = std::io::stderr().is_terminal();
     let mut interval =
@@ -105,7 +105,7 @@ pub(super) async fn show(run: Arc<Run>) {
     }
 }
 
-/// Shows what came of it: in words where the progress was shown, in JSON on standard output.
+/// Prints the result: as text on standard error, or as JSON on standard output.
 pub(super) fn show_end(run: &Run, output: OutputOptions) -> Result<(), Failure> {
     let summary = run.summary();
     match std::io::stderr().is_terminal() {

@@ -1,4 +1,4 @@
-//! CSV as RFC 4180 has it, also with semicolons or tabs between the fields, as spreadsheets save it in some countries.
+//! Reads CSV (RFC 4180). Semicolons or tabs may separate the fields too, as in the spreadsheets of some countries.
 
 use bytes::Bytes;
 use csv::{ReaderBuilder, StringRecord};
@@ -79,7 +79,7 @@ fn read(text: &str, separator: char) -> Result<Input, LineError> {
     loop {
         let start = reader.position().byte() as usize;
         let more = reader.read_record(&mut record);
-        // The end of the line before may be a part of what was read now.
+        // The text of this record may begin with the line ending of the one before.
         let written = text[start..reader.position().byte() as usize].trim_start_matches(['\r', '\n']);
         let fail = |reason: String| {
             let start = written.as_ptr() as usize - text.as_ptr() as usize;
@@ -156,7 +156,7 @@ fn check_quotes(written: &str, record: &StringRecord, separator: char) -> Result
     Ok(())
 }
 
-/// What follows `field`, if it stands at the beginning in the form that RFC 4180 gives it.
+/// The text after `field`, if `written` begins with this field in the form of RFC 4180.
 fn after_field<'a>(written: &'a str, field: &str) -> Option<&'a str> {
     let Some(mut rest) = written.strip_prefix('"') else {
         // A quote within it, as in 5" pipe, is harmless.

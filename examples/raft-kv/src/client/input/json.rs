@@ -36,7 +36,7 @@ fn first_line(text: &str, part: &RawValue) -> usize {
     last_line(&text.as_bytes()[..start])
 }
 
-/// The cause without its place, which counts from where the parser began.
+/// The parser's error without its position, which is not relative to the beginning of the file.
 fn not_json(error: &serde_json::Error) -> String {
     let words = error.to_string();
     let cause = words.rsplit_once(" at line ").map_or(words.as_str(), |(cause, _)| cause);

@@ -1,4 +1,4 @@
-//! What `import` reads: from the bytes of a file to keys and values. Nothing is sent from here.
+//! Parses the input of `import` into keys and values.
 //!
 //! # Layout
 //!
@@ -46,7 +46,7 @@ pub(crate) type Pairs = BTreeMap<String, Bytes>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Input {
     pub(crate) pairs: Pairs,
-    /// Sentences about lines that the user may have meant otherwise than they were read.
+    /// Warnings about lines that may not have been read as the user meant them.
     pub(crate) notes: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ fn parse_as(format: InputFormat, text: &[u8]) -> Result<Input, LineError> {
     }
 }
 
-/// Adds a pair if it keeps the limits of the server.
+/// Adds a pair, if it is within the limits of the server.
 pub(super) fn insert(pairs: &mut Pairs, key: String, value: Bytes) -> Result<(), String> {
     limits::check_key(&key).map_err(|error| match error {
         LimitError::EmptyKey => "the key is empty".to_owned(),

@@ -1,7 +1,7 @@
-//! Which format an input has, where nobody says it.
+//! Recognises the format of an input, if the user has not stated it.
 //!
-//! What `export` writes has a tab in every line, and is always read as that: a backup is restored whatever its keys look
-//! like. Any other input is read only if one format fits it and no other does.
+//! Input with a tab in every line is always read as an export, so that a backup is restored whatever its keys look
+//! like. Any other input is read only if exactly one format fits it.
 
 use crate::cli::InputFormat;
 use crate::client::lines::{self, numbered, split};
@@ -30,7 +30,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     match lines::parse(text) {
         Ok(pairs) => Ok(Input { pairs, notes: doubts(text)? }),
         Err(error) if tabs_everywhere => Err(error),
-        // Of two formats, the one that understands more of the input says what is wrong with it.
+        // If both formats fail, report the error of the one that read more of the input.
         Err(error) => {
             csv::parse(text).map_err(|other| match other.line >= error.line && has_separator(first) {
                 true => LineError::new(other.line, format!("read as CSV, {}", other.reason)),
@@ -55,8 +55,8 @@ fn has_separator(text: &[u8]) -> bool {
     text.contains(&b',') || text.contains(&b';')
 }
 
-/// Whether a line begins an object or a list. A key such as {user1}:name closes its brackets before the first space; of
-/// JSON, only what has quotes does.
+/// Whether a line begins a JSON object or list. If its brackets close before the first space, it is JSON only if it has
+/// quotes: {user1}:name is a key.
 fn looks_like_json(line: &[u8]) -> bool {
     let line = line.trim_ascii_start();
     let word = line.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -74,10 +74,10 @@ struct Pair<'a> {
     tab: bool,
 }
 
-/// Which lines may be meant otherwise than they are read, and what is said of them.
+/// A test for lines that the user may have meant differently, and the warning about them.
 type Doubt = (fn(&Pair<'_>) -> bool, &'static str);
 
-/// None of this is refused: it may be meant so, and an export may hold it.
+/// These are only warnings: the user may mean such a line, and an export may contain it.
 const DOUBTS: [Doubt; 8] = [
     (
         |pair| {
@@ -128,7 +128,7 @@ fn is_quoted(field: &[u8]) -> bool {
         && field.windows(2).any(|two| two == b"\"\"")
 }
 
-/// The first line for each doubt. An error where a line is more likely something else than a pair.
+/// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at all.
 fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
     let mut comma = None;

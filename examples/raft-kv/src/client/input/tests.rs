@@ -30,7 +30,7 @@ fn utf_16(text: &str, mark: [u8; 2], bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     mark.into_iter().chain(text.encode_utf16().flat_map(bytes)).collect()
 }
 
-/// The text as it is saved elsewhere. CSV may hold line ends within a field, so that these are changed only outside.
+/// The text as other systems save it. Line endings inside a CSV field stay as they are.
 fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("byte-order mark", [b"\xef\xbb\xbf", text.as_bytes()].concat()),
@@ -170,7 +170,7 @@ fn lines_that_may_be_meant_otherwise_are_read_and_named() {
     }
 }
 
-/// Runs `check` on many pairs, the same ones every time. Their texts have what some format gives a meaning.
+/// Runs `check` on many pairs, the same ones every time. They contain characters that are special in some format.
 fn for_all_pairs(keys: &str, values: &str, check: impl Fn(Pairs)) {
     let pairs = btree_map(keys, values.prop_map(Bytes::from), 1..6);
     let chance = TestRng::from_seed(RngAlgorithm::ChaCha, &[0x5e; 32]);

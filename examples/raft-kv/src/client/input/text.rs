@@ -1,4 +1,4 @@
-//! From the bytes of a file to text whose lines end in a newline, as editors, Windows and old Macs save it.
+//! Normalizes the encoding and the line endings of a file, as editors, Windows and old Macs save it.
 
 use super::LineError;
 
@@ -7,7 +7,7 @@ const UTF_16_LE_MARK: &[u8] = &[0xff, 0xfe];
 const UTF_16_BE_MARK: &[u8] = &[0xfe, 0xff];
 const UTF_32_LE_MARK: &[u8] = &[0xff, 0xfe, 0, 0];
 
-/// Takes away a byte-order mark and what it stands for. Bytes that are not UTF-8 stay: a value may have them.
+/// Removes a byte-order mark, and converts UTF-16. Invalid UTF-8 stays, because values may be any bytes.
 pub(super) fn decode(mut input: Vec<u8>) -> Result<Vec<u8>, LineError> {
     let mut text = if input.starts_with(UTF_8_MARK) {
         input.drain(..UTF_8_MARK.len());
@@ -43,8 +43,8 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, LineError> 
     Ok(text.into_bytes())
 }
 
-/// Whether it begins with ASCII in UTF-16, and has its tabs and line ends so too. An export whose key and value hold as many
-/// NULs in the same places would be taken for it.
+/// Whether the input is UTF-16 without a byte-order mark, judged by its beginning, tabs and line endings. An export
+/// with NULs in the same places would be mistaken for it.
 fn is_unmarked_utf_16(input: &[u8]) -> bool {
     let (units, []) = input.as_chunks::<2>() else { return false };
     let is = |unit: &[u8; 2], low: usize| unit[low].is_ascii() && unit[low] != 0 && unit[1 - low] == 0;
@@ -53,7 +53,7 @@ fn is_unmarked_utf_16(input: &[u8]) -> bool {
         && (0..2).any(|low| units.iter().take(2).chain(units.iter().filter(ends)).all(|unit| is(unit, low)))
 }
 
-/// All of it as text, for the forms that have no other.
+/// The whole input as a string, for formats that allow only UTF-8.
 pub(super) fn utf_8(text: &[u8]) -> Result<&str, LineError> {
     std::str::from_utf8(text).map_err(|error| {
         let line = last_line(&text[..error.valid_up_to()]);
