@@ -1,9 +1,9 @@
 //! The engine's calls one by one: what the protocol itself costs, without tasks, storage or network.
 //!
-//! `cargo bench -p openraft-bench --bench engine`. Each call is made on a copy of a node that is ready for it, and what it
-//! orders is taken along.
+//! `cargo bench -p openraft-bench --bench engine`. Each call runs on a copy of a prepared engine. Its time includes
+//! taking its commands.
 
-// What the macros of criterion make has no documentation.
+// The macros of criterion generate items without documentation.
 #![allow(missing_docs)]
 
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn replica(id: u64) -> Replica<u64> {
     Replica { node_id: id, store_id: StoreId(id.into()) }
 }
 
-/// Makes every write durable and applies every entry at once, until nothing is ordered any more. Returns the orders.
+/// Completes all writes and applies at once, until the engine has no more commands. Returns the commands.
 fn settle(node: &mut Node, now: Timestamp) -> Vec<Command<u64, ()>> {
     let mut orders = Vec::new();
     loop {
@@ -116,7 +116,7 @@ impl Leader {
     }
 }
 
-/// Times `call` and the taking of what it orders.
+/// Measures `call`, including the time to take its commands.
 fn bench(criterion: &mut Criterion, name: &str, ready: &Node, mut call: impl FnMut(&mut Node)) {
     criterion.bench_function(name, |bencher| {
         bencher.iter_batched_ref(

@@ -26,7 +26,7 @@ openraft_adapters::declare_raft_types!(
     T: D = Vec<u8>
 );
 
-/// So many entries stay in the logs, all groups together.
+/// How many entries stay in the logs of all groups together.
 const KEPT: u64 = 100_000;
 const ROUNDS: usize = 3;
 

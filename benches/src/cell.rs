@@ -40,9 +40,9 @@ impl Flavour {
 pub enum Operation {
     /// Writes, and waits until the write is applied.
     Write,
-    /// Makes sure of a linearizable read by a round of messages.
+    /// A linearizable read, confirmed by a round of messages.
     ReadIndex,
-    /// Makes sure of a linearizable read by the lease.
+    /// A linearizable read, confirmed by the lease.
     ReadLease,
 }
 
@@ -81,7 +81,7 @@ pub struct Measured {
     pub writes_per_s: f64,
     /// The median time of a call, in microseconds.
     pub p50_us: f64,
-    /// The time that one call of a hundred exceeds, in microseconds.
+    /// The 99th percentile of the time of a call, in microseconds.
     pub p99_us: f64,
     /// Processor time for a million operations, in seconds, clients included.
     pub cpu_s_per_m: f64,
@@ -99,7 +99,7 @@ impl Cell {
         }
     }
 
-    /// The measurement that a load on this cell came to.
+    /// The figures of this cell, computed from the outcome of its load.
     pub fn measured(&self, outcome: &Outcome) -> Measured {
         let us = |quantile| outcome.nanos.value_at_quantile(quantile) as f64 / 1_000.0;
         Measured {
@@ -115,7 +115,7 @@ impl Cell {
     /// Measures in a process of its own: this program, called with `command` and the cell, prints the measurement.
     ///
     /// # Errors
-    /// If it does not run to its end, with what it printed.
+    /// If the process fails. The error contains its output.
     pub fn measure_apart(&self, command: &str) -> Result<Measured, String> {
         apart(command, self)
     }

@@ -18,7 +18,7 @@ use crate::cluster::{self, Count, Types, address};
 use crate::load::{Load, closed_loop};
 use crate::usage;
 
-/// Of so many groups the first write is timed.
+/// In how many groups the first write is timed.
 const TIMED_GROUPS: usize = 200;
 /// As many as `openraft-multi` starts at the same time.
 const STARTED_AT_ONCE: usize = 64;

@@ -1,4 +1,4 @@
-//! What the benchmarks share: a closed loop of clients, what it measures, and clusters in memory to put it on.
+//! The parts of the benchmarks: clients in a closed loop, their measurements, and clusters in one process.
 //!
 //! `cargo run --release -p openraft-bench -- cluster` measures this library alone, and `cargo bench -p openraft-bench --bench
 //! engine` the engine's calls one by one; `benches/peers`, a workspace of its own, puts the same load on others beside it. Every
@@ -12,9 +12,9 @@
 //! - [`cluster`]: nodes of this library in one process, with every adapter in memory.
 //! - [`groups`]: what many groups in one process cost.
 //! - [`net`]: messages to two neighbours over loopback.
-//! - [`usage`]: what the operating system says of this process.
+//! - [`usage`]: processor time, memory and connections of a process.
 
-// A benchmark's clock is the wall's, and its clients are tasks like those of any application.
+// Benchmarks use the real clock and plain tasks.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod cell;

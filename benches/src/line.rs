@@ -1,4 +1,4 @@
-//! A line to a node, as a program of its own: it has a limited rate, and breaks now and then.
+//! A TCP proxy in front of a node. It simulates a line that has a limited rate, and breaks now and then.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// What waits before the line waits at its sender, as before a real one: the line itself takes little in advance.
+/// The proxy buffers little, so that data waits at its sender, as with a real slow line.
 const BUFFER_BYTES: u32 = 64 * 1024;
 const PIECE_BYTES: usize = 16 * 1024;
 
@@ -66,7 +66,7 @@ impl Line {
     /// the line has broken.
     ///
     /// # Errors
-    /// If the line cannot begin where it should.
+    /// If it cannot listen on its address.
     pub async fn run(self) -> std::io::Result<()> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;

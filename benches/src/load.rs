@@ -9,18 +9,17 @@ use hdrhistogram::Histogram;
 
 use crate::usage;
 
-/// Of the first so many clients the time of some calls is taken. All clients are alike, and a histogram for each of
-/// thousands would be what is measured.
+/// How many clients record latencies. All clients are alike, and thousands of histograms would distort the measurement.
 const TIMED_CLIENTS: usize = 16;
 
-/// One of so many of their calls is timed: asking the clock costs as much as a part of a write.
+/// They time one call in this many, because reading the clock costs a noticeable part of a write.
 const TIMED_EVERY: u64 = 8;
 
 const WARMING_UP: u8 = 0;
 const MEASURING: u8 = 1;
 const OVER: u8 = 2;
 
-/// How long and by how many.
+/// The number of clients, and the duration of their load.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Clients, each with one operation under way.
@@ -31,16 +30,16 @@ pub struct Load {
     pub measured: Duration,
 }
 
-/// What a load came to.
+/// The result of a load.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Operations that ended while it was counted.
+    /// Operations that ended during the measured time.
     pub operations: u64,
-    /// For how long it was.
+    /// The measured time.
     pub elapsed: Duration,
     /// Processor time of the whole process meanwhile, clients included.
     pub cpu: Duration,
-    /// Times of operations, in nanoseconds; one of a few is taken.
+    /// A sample of the latencies, in nanoseconds.
     pub nanos: Histogram<u64>,
 }
 
@@ -48,8 +47,8 @@ fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are a valid precision")
 }
 
-/// Runs `clients` loops, each of which calls its own function again and again; the function answers how many operations
-/// one call was. Runs on the runtime of the caller.
+/// Runs the clients on the caller's runtime. Each calls its own function in a loop. That function returns how many
+/// operations it has done.
 ///
 /// # Panics
 /// If an operation does.

@@ -1,4 +1,4 @@
-//! What the operating system says of this process, read from `/proc` (Linux).
+//! Processor time, memory and connections of a process, read from `/proc` (Linux).
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A cluster in memory, for stories: three cores over a router, on tokio's time, which a test may pause.
+//! A cluster in memory for tests: real cores over a router, on tokio's clock, which a test may pause.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +29,7 @@ impl MemApp<Names> for List {
     fn apply(&mut self, _log_id: LogIdOf<Names>, name: &String) -> u64 {
         assert_ne!(name, "panic", "a write that the application does not survive");
         if name == "dice" {
-            // What no state machine may do: an outcome that only this process knows.
+            // Deliberately not deterministic, so that the nodes' states differ.
             self.0.push(format!("dice {}", DICE.fetch_add(1, Ordering::Relaxed)));
         } else {
             self.0.push(name.clone());
@@ -43,17 +43,17 @@ impl MemApp<Names> for List {
     }
 }
 
-/// One node: what outlives its process, and the process while it runs.
+/// One node: its durable data, and its core while it runs.
 pub struct Node {
     /// Its log.
     pub disk: MemDisk<Names>,
     /// Its snapshots.
     pub snapshots: MemSnapshots<Names>,
-    /// Its state, of the latest life.
+    /// Its state since its last start.
     pub state: MemStateReader<Names, List>,
-    /// Holds up its state machine, in the latest life.
+    /// Holds up the state machine of its last start.
     pub brake: Brake,
-    /// Its tasks, of the latest life.
+    /// The tasks of its last start.
     pub tasks: Tasks,
     /// Where its core sleeps, if the configuration lets it rest.
     pub sleepers: Sleepers,
@@ -61,7 +61,7 @@ pub struct Node {
     pub raft: Raft<Names>,
 }
 
-/// The tasks of one life of a node.
+/// The tasks of one start of a node.
 #[derive(Clone)]
 pub struct Tasks {
     spawner: Arc<dyn Spawn>,
@@ -93,7 +93,7 @@ impl Spawn for Tasks {
     }
 }
 
-/// Crosses a task off when it ends, however it does.
+/// Removes a task from the list when it ends, panics or is aborted.
 struct Ends {
     name: &'static str,
     tasks: Tasks,
@@ -175,7 +175,7 @@ impl Cluster {
         self.nodes[&id].raft.shutdown().await.expect("a node that ran");
     }
 
-    /// Starts a stopped node on what it left behind.
+    /// Starts a stopped node with its stored data.
     pub async fn restart(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("a node that was started before");
         self.boot(node.raft.replica(), node.disk, node.snapshots).await;

@@ -1,11 +1,11 @@
 //! Whole-library tests.
 //!
 //! - [`chaos`]: faults on real processes under load. `bin/chaos` runs it.
-//! - [`cluster`]: clusters in memory, for stories; [`brake`] holds up their state machines.
+//! - [`cluster`]: clusters in memory; [`brake`] holds up their state machines.
 //! - [`planted`]: known defects planted into a copy of the workspace, to see which checks notice. `bin/planted` runs it.
 //! - [`upgrade`]: nodes of two releases in one cluster, replaced one by one under load. `bin/upgrade` runs it.
 //! - [`walk`]: README and guide, walked as a newcomer would. `bin/walk` does it from a fresh clone.
-//! - `tests/`: stories over clusters of real cores.
+//! - `tests/`: tests with clusters of real cores.
 //! - `openraft_simulation`, in `simulation/`: simulation, search and the check of histories.
 
 pub mod brake;

@@ -1,7 +1,7 @@
 //! The floor: the bare algorithm of the `raft` crate in a synchronous loop, without tasks, channels or locks to wait for.
 //!
-//! Clients are a number here. A turn proposes a write for every client that has its answer, all in one message, and
-//! carries messages between the three nodes until they are committed and applied.
+//! There are no client tasks. Each turn proposes one write for each client in a single message, and delivers messages
+//! between the three nodes until the writes are applied.
 
 use std::time::{Duration, Instant};
 
@@ -82,7 +82,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Carries messages until nobody has any.
+    /// Delivers messages until none is left.
     fn settle(&mut self) {
         loop {
             for node in &mut self.nodes {

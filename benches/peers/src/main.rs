@@ -9,7 +9,7 @@
 //! - [`floor`]: the algorithm alone.
 //! - [`spinner`]: keeps the cores awake.
 
-// A benchmark's clock is the wall's.
+// Benchmarks use the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod floor;

@@ -1,7 +1,7 @@
 //! A busy loop of the lowest priority on every core.
 //!
-//! With one write under way a core has nothing to do in between and goes to sleep; waking it takes longer than the work.
-//! Beside a loop that gives way to everything else no core sleeps, and what is measured is the program.
+//! With one write under way, a processor core sleeps between the steps, and waking it takes longer than the work. These
+//! loops keep the cores awake without taking time from the program.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ impl Spinners {
 impl Drop for Spinners {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // One that has ended by itself needs no more.
+            // This fails if the loop has ended already.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -57,9 +57,9 @@ struct Row {
     peer: f64,
     /// The bare algorithm, which has no flavour. It is measured in memory only.
     floor: Option<f64>,
-    /// Our rate in terms of the peer's: more is better.
+    /// Our rate divided by the peer's: more is better.
     ratio: f64,
-    /// Our processor time for a write in terms of the peer's: less is better.
+    /// Our processor time for a write divided by the peer's: less is better.
     cpu_ratio: f64,
 }
 

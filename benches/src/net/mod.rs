@@ -69,7 +69,7 @@ pub struct Addresses {
     pub tls: Vec<SocketAddr>,
 }
 
-/// What came of a lane, the median of its turns.
+/// The result of a lane: the median of its turns.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Carried {
     /// Answered messages in a second, to both neighbours together.

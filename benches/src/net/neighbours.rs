@@ -58,7 +58,7 @@ impl IdentityStore<T> for Identified {
     }
 }
 
-/// Says that it has every entry, and knows no other message.
+/// A core that acknowledges every append, and supports no other message.
 struct Accepts(u64);
 
 type Answer<T> = BoxFuture<'static, Result<T, ServerError>>;
@@ -108,7 +108,7 @@ impl RaftServer<T> for Accepts {
     }
 }
 
-/// Nobody forms a cluster here, or joins it.
+/// Refuses requests to form or join a cluster.
 struct Closed;
 
 #[async_trait]

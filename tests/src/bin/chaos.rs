@@ -1,6 +1,6 @@
 //! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw. `docs/chaos.md` says more.
 
-// Real processes keep real time.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ struct Arguments {
     /// How long there is load, in seconds.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(10..=1_000_000))]
     seconds: u64,
-    /// What the faults are drawn from; drawn itself if it is not given.
+    /// The seed of the faults. By default, it is random.
     #[arg(long)]
     seed: Option<u64>,
     /// How many nodes form the cluster.
@@ -33,7 +33,7 @@ struct Arguments {
     /// Write the report to this file too.
     #[arg(long)]
     report: Option<PathBuf>,
-    /// The program `raft-kv`; without it, it is built as this program was.
+    /// The path of `raft-kv`. By default, it is built with the profile of this program.
     #[arg(long)]
     raft_kv: Option<PathBuf>,
     /// Where data, logs and histories go: a new directory. Kept if something is wrong.
@@ -55,7 +55,7 @@ struct Arguments {
     /// How many keys the clients of a process share.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     keys: u64,
-    /// How long each client rests between two operations, in milliseconds: what is recorded must be judged.
+    /// The pause of each client between two operations, in milliseconds. It keeps the history small enough to check.
     #[arg(long, default_value_t = 10)]
     rest_ms: u64,
 }
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// From now on signals end the run in order: namespaces and processes go with it.
+/// Installs signal handlers that end the run and remove its namespaces and processes.
 fn listen(interrupted: Arc<AtomicBool>) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let guard = runtime.enter();
@@ -127,7 +127,7 @@ fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, Stri
             clients: arguments.clients,
             keys: arguments.keys,
             rest_ms: arguments.rest_ms,
-            // Whoever waits for a leader that was cut off is to write to the next one while the first still answers reads.
+            // A short timeout makes clients write to the new leader while the one that was cut off still answers reads.
             timeout_ms: 1_000,
         },
     };

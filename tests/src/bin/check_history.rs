@@ -1,6 +1,6 @@
 //! Checks whether histories of operations are linearizable.
 //!
-//! Ends with 0 if all are, 1 if one is not, 2 if one cannot be read, 3 if it could not be decided of one.
+//! Exits with 0 if all are, 1 if one is not, 2 if one cannot be read, and 3 if the check gave up.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -23,7 +23,7 @@ struct Arguments {
     files: Vec<PathBuf>,
 }
 
-/// What came of a file.
+/// The result for one file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Linearizable = 0,

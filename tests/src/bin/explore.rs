@@ -1,5 +1,5 @@
-//! Searches the scopes of `openraft_tests::explore` to their ends; prints what came of each. Ends with 1 if anything was
-//! found broken, something was not come upon, or a search did not end.
+//! Searches the scopes of `openraft_tests::explore`, and prints the result of each. Exits with 1 if it found a
+//! violation, did not reach an expected state, or gave up.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,7 +19,7 @@ struct Arguments {
     /// Only the scopes of these names.
     #[arg(long)]
     only: Vec<String>,
-    /// Say what would be searched, and end.
+    /// List the scopes, and search nothing.
     #[arg(long)]
     list: bool,
     /// Write the first violation found to this file, as a scenario.
@@ -28,7 +28,8 @@ struct Arguments {
     /// How many scopes are searched at once.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Another budget than the scopes state, `name=times`, as `--list` names it; to find out what a search would cost.
+    /// Override a budget of the scopes, as `name=times` with a name from `--list`. Use it to find out what a larger
+    /// search costs.
     #[arg(long, value_parser = parse_budget)]
     budget: Vec<(String, u8)>,
     /// Seconds after which a scope's search is given up, and is not complete.
@@ -74,7 +75,7 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    // The full scopes would not fit into memory by breadth.
+    // A breadth-first search of the full scopes would not fit into memory.
     let order = if size == Size::Ci { Order::Breadth } else { Order::Depth };
     let outcomes = search(&chosen, order, arguments.threads, Duration::from_secs(arguments.limit));
     let violations: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.violation.as_ref()).collect();

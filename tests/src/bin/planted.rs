@@ -23,25 +23,25 @@ struct Arguments {
     /// Only these checks.
     #[arg(long, value_delimiter = ',')]
     checks: Vec<String>,
-    /// Asks no more checks about a defect once one has noticed it.
+    /// Skips the remaining checks of a defect once one has noticed it.
     #[arg(long, conflicts_with = "write")]
     first: bool,
-    /// Does not run again what is kept of an earlier run, for a defect that is still the same.
+    /// Reuses the stored results of defects that have not changed.
     #[arg(long)]
     resume: bool,
-    /// Keeps what comes of it in tests/planted/results.json, and writes docs/planted-defects.md of all that is kept.
+    /// Stores the results in tests/planted/results.json, and writes docs/planted-defects.md.
     #[arg(long)]
     write: bool,
     /// Seconds after which a search is given up, which counts as not noticed.
     #[arg(long, default_value_t = 600)]
     search_seconds: u64,
-    /// Plants nothing, and writes docs/planted-defects.md of all that is kept.
+    /// Only writes docs/planted-defects.md from the stored results.
     #[arg(long)]
     page: bool,
-    /// Only sees whether everything compiles with all defects in it.
+    /// Only checks that the code compiles with all defects in it.
     #[arg(long)]
     compile: bool,
-    /// Where the copy is kept, and what is built of it; `target/planted` if not given.
+    /// The directory for the copy and its build. Default: `target/planted`.
     #[arg(long)]
     scratch: Option<PathBuf>,
 }
@@ -91,7 +91,7 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         write_page(&root, &Results::open(&root)?, &kinds)?;
         return Ok(0);
     }
-    // All of them, whichever are wanted: so nothing is built anew when others are.
+    // Always include all defects, so that another selection needs no new build.
     let woven = weave(&root, kinds.iter().flat_map(|kind| &kind.defects))?;
     let directory = arguments.scratch.clone().unwrap_or_else(|| root.join("target/planted"));
     let scratch = Scratch::copy(&root, &woven.files, &directory)
@@ -119,7 +119,7 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         results,
     };
     run.unchanged()?;
-    // Those that are built alone come last: they leave other programs behind.
+    // Defects that need a build of their own come last, because they overwrite the programs.
     wanted.sort_by_key(|defect| !run.woven.numbers.contains_key(&defect.name));
     let mut survivors = 0;
     for (number, defect) in wanted.iter().enumerate() {
@@ -138,7 +138,7 @@ fn write_page(root: &Path, results: &Results, kinds: &[Kind]) -> Result<(), Stri
 }
 
 impl Run<'_> {
-    /// Runs the checks over the copy as it is: what fails there says nothing of any defect.
+    /// Runs the checks without a defect. They must pass, or a later failure would prove nothing.
     fn unchanged(&mut self) -> Result<(), String> {
         println!("nothing planted");
         for verdict in self.ask(None)? {
@@ -164,7 +164,7 @@ impl Run<'_> {
         Ok(caught)
     }
 
-    /// The defect stands in the files: builds them, and runs the checks.
+    /// Builds the files into which the defect was written, and runs the checks.
     fn ask_alone(&mut self, defect: &Defect) -> Result<Vec<Verdict>, String> {
         let checks = self.concerned(Some(defect));
         let known = |check: &&Check| self.results.get(Some(defect), check.name).is_some();
@@ -186,7 +186,7 @@ impl Run<'_> {
         self.checks.iter().copied().filter(concerned).collect()
     }
 
-    /// Runs the checks that are to be asked.
+    /// Runs the selected checks that concern the defect.
     fn ask(&mut self, defect: Option<&Defect>) -> Result<Vec<Verdict>, String> {
         let in_force = defect.and_then(|defect| self.woven.numbers.get(&defect.name).copied());
         let mut verdicts: Vec<Verdict> = Vec::new();

@@ -1,5 +1,5 @@
-//! Simulates clusters over many seeds and prints what they came to. A violation ends it with the seed, the step, the
-//! shortest command that repeats it and the last events.
+//! Simulates clusters with many seeds, and prints a summary. After a violation, it prints the seed, the step, the
+//! shortest command that repeats it, and the last events.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -22,13 +22,13 @@ struct Arguments {
     /// faults.
     #[arg(long, default_value_t = 20_000)]
     steps: u64,
-    /// Runs at once. What is printed at the end does not depend on it.
+    /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
     /// Makes these faults only: numbers and ranges, as `3,7-9`, or `none`.
     #[arg(long)]
     only: Option<String>,
-    /// Prints how often each fault and each path of the protocol was come upon.
+    /// Prints how often each fault and each path of the protocol occurred.
     #[arg(long)]
     coverage: bool,
     /// How many of the last events of a run that fails are shown.
@@ -45,7 +45,7 @@ struct Arguments {
     no_shrink: bool,
 }
 
-/// Coverage is demanded of this many steps and more.
+/// From this number of steps on, a run fails if its coverage is too low.
 const DEMANDING_STEPS: u64 = 2_000_000;
 
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
@@ -153,7 +153,7 @@ fn same(seed: u64, first: Report, second: Report) -> Result<Report, Box<Failure>
     Err(Box::new(Failure { seed, step: 0, what, events: Vec::new(), faults: BTreeSet::new() }))
 }
 
-/// What all runs came to.
+/// The totals of all runs.
 #[derive(Default)]
 struct Sums {
     seeds: u64,
@@ -198,7 +198,7 @@ fn tell(arguments: &Arguments, faults: &Chosen, failure: Box<Failure>) {
     let (options, failure) = if arguments.no_shrink || arguments.groups || arguments.twice {
         (options, failure)
     } else {
-        // Runs that fail may panic within, which says nothing new.
+        // Hide the panics of further failing runs: they repeat the first one.
         std::panic::set_hook(Box::new(|_| ()));
         kv::shrink(&options, failure)
     };

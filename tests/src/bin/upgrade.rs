@@ -1,7 +1,7 @@
 //! Upgrades a cluster of `raft-kv` from one release to another and back, one node at a time, under load, and judges what
 //! clients saw.
 
-// Real processes keep real time.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::PathBuf;

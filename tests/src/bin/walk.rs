@@ -1,7 +1,7 @@
 //! Walks README and guide from a fresh clone of this checkout: runs every command and program on them and compares what
 //! comes out. A failure names page, line and command.
 
-// Real processes keep real time.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::error::Error;
@@ -16,9 +16,9 @@ use openraft_tests::walk::pages;
 use openraft_tests::walk::walker::Walker;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What the walk may take besides compiling: a newcomer's patience, not the machine's.
+/// How long a new user should need for the pages, without compiling.
 const BUDGET: Duration = Duration::from_secs(180);
-/// The page whose package a whole program on another page is put into.
+/// The page with the `Cargo.toml` that is also used for the programs on other pages.
 const GUIDE: &str = "docs/getting-started.md";
 
 /// Walks README and guide from a fresh clone of the checkout that it is started in.
@@ -26,7 +26,7 @@ const GUIDE: &str = "docs/getting-started.md";
 struct Arguments {
     /// Only these pages.
     pages: Vec<String>,
-    /// Leave what was made, to look at it.
+    /// Keep the clone and the files of the walk.
     #[arg(long)]
     keep: bool,
 }
@@ -34,7 +34,7 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // All that runs ends when the walk is dropped: also when it is interrupted.
+    // Dropping the walk ends all its processes, also after an interrupt.
     let outcome = tokio::select! {
         biased;
         () = told_to_end() => Err("interrupted".into()),
@@ -118,8 +118,8 @@ incremental = false
 codegen-units = 4
 ";
 
-/// A directory that lasts as long as the walk. Its name is the same each time, so that compiling leaves no more behind in
-/// the target directory than it did the time before.
+/// The walk's temporary directory. Its name is always the same, so that the target directory does not grow with each
+/// walk.
 struct Ground {
     path: PathBuf,
     keep: bool,
@@ -138,7 +138,7 @@ impl Ground {
         Ok(Self { path, keep })
     }
 
-    /// Whatever is compiled below this directory is not optimized: the commands are a newcomer's, and most of their time is compiling.
+    /// Sets [`PROFILE`] for every package below this directory.
     fn compile_fast(&self) -> std::io::Result<()> {
         let directory = self.path.join(".cargo");
         std::fs::create_dir_all(&directory)?;

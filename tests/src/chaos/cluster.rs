@@ -17,10 +17,10 @@ use super::shell;
 /// How long one command of the administrator may try.
 const COMMAND_TIMEOUT_MS: u64 = 8_000;
 
-/// How long a node may take to end in order: longer than only a defect does.
+/// How long a node may take to shut down. If it takes longer, that is a defect.
 const STOP_PATIENCE: Duration = Duration::from_secs(600);
 
-/// How often a node is asked for all that it holds.
+/// How often the export of a node is tried.
 const EXPORT_ATTEMPTS: u32 = 5;
 
 /// A cluster of processes. All of them end when it is dropped.
@@ -41,7 +41,7 @@ pub struct Cluster {
 /// One node: its disk, and its process while it runs.
 struct Node {
     id: u64,
-    /// What it runs from its next start on.
+    /// The program for its next start.
     program: PathBuf,
     /// What only this node is given, besides the options of all.
     options: Vec<String>,
@@ -51,10 +51,10 @@ struct Node {
     joins: bool,
     /// Whether its process may end by itself, as on a full disk.
     may_end: bool,
-    /// Whether it has joined and was not seen to serve yet: a member that has not heard of the latest change of the members
-    /// may refuse it, and then it ends.
+    /// Whether it is joining and has not served yet. Then it may exit, because a member with an outdated membership may
+    /// refuse it.
     joining: bool,
-    /// What its log may tell of as errors, because of the faults that it met.
+    /// Parts of error messages that its log may contain, because of the faults that it has had.
     expected_words: Vec<&'static str>,
 }
 
@@ -140,17 +140,17 @@ impl Cluster {
         self.dir.join(format!("node-{id}.log"))
     }
 
-    /// What must not have happened, in words. Takes it.
+    /// Removes and returns the descriptions of the defects seen so far.
     pub fn take_defects(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.defects))
     }
 
-    /// What happened that is worth telling, in words. Takes it.
+    /// Removes and returns the remarks for the report.
     pub(super) fn take_remarks(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.remarks))
     }
 
-    /// Notes something that must not happen.
+    /// Records a defect.
     pub(crate) fn defect(&self, what: String) {
         eprintln!("chaos: DEFECT: {what}");
         lock(&self.defects).push(what);
@@ -177,7 +177,7 @@ impl Cluster {
     /// Starts a node that does not run.
     ///
     /// # Errors
-    /// If there can be no process for it.
+    /// If its process cannot be started.
     pub fn start(&self, id: u64) -> Result<(), String> {
         let mut node = self.node(id);
         if node.child.is_some() {
@@ -200,12 +200,12 @@ impl Cluster {
             .args(arrival)
             .args(&self.options)
             .args(&node.options)
-            // It ends with this process, whatever ends this one.
+            // The node stops when this process ends, even if this one is killed.
             .arg("--stop-with-stdin")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
-            // What interrupts this process is not to end the nodes before they are told.
+            // Ctrl-C must not reach the nodes: this process stops them.
             .process_group(0);
         node.child = Some(command.spawn().map_err(failed)?);
         node.may_end = node.joining;
@@ -259,7 +259,8 @@ impl Cluster {
         self.signal(id, "CONT")
     }
 
-    /// Sends a signal, by the name that `kill` knows. A process that has ended takes it too, until it is waited for.
+    /// Sends a signal, named as for `kill`. This also succeeds for a process that has exited and was not waited for
+    /// yet.
     fn signal(&self, id: u64, name: &str) -> Result<(), String> {
         let node = self.node(id);
         let child = node.child.as_ref().ok_or_else(|| format!("node {id} does not run"))?;
@@ -290,14 +291,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Frees the node's disk. Its process may still end of what it met, until it was seen to serve.
+    /// Frees the node's disk. Its process may still exit because of the full disk, until it has served again.
     pub(super) fn free_disk(&self, id: u64) {
         if let Err(error) = self.node(id).disk.free() {
             self.defect(format!("the disk of node {id} cannot be freed: {error}"));
         }
     }
 
-    /// Destroys what a node has that is no member and does not run. It joins when it is started again.
+    /// Deletes the data of a stopped node that is no member. At its next start, it joins.
     pub(super) fn wipe(&self, id: u64) {
         let mut node = self.node(id);
         (node.joins, node.joining) = (true, true);
@@ -333,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node that was started, and that must not run, has ended by itself; returns the last line of its log.
+    /// Waits for the exit of a node that must refuse to start. Returns the last line of its log.
     ///
     /// # Errors
     /// If it runs on.
@@ -362,7 +363,7 @@ impl Cluster {
         }
     }
 
-    /// What the log of the node may tell of as errors.
+    /// Parts of error messages that the node's log may contain.
     pub(super) fn expected_words(&self, id: u64) -> Vec<&'static str> {
         self.node(id).expected_words.clone()
     }
@@ -373,12 +374,12 @@ impl Cluster {
         log.lines().last().unwrap_or("its log is empty").to_owned()
     }
 
-    /// A command of the administrator, as `raft-kv` with `arguments` says it.
+    /// Runs `raft-kv` with `arguments`, as the administrator.
     pub(super) fn admin(&self, arguments: &[&str]) -> Result<String, String> {
         shell::output(self.client_command().args(arguments))
     }
 
-    /// `raft-kv` where the clients are.
+    /// A command that runs `raft-kv` in the clients' network.
     pub(super) fn client_command(&self) -> Command {
         let mut command = self.network.command(Place::Clients, &self.program.to_string_lossy());
         command.envs(&self.client_env);
@@ -392,7 +393,7 @@ impl Cluster {
         self.admin(&[command, &common, arguments].concat())
     }
 
-    /// What a node says of itself, if it answers.
+    /// The status of a node, if it answers.
     pub(super) fn status(&self, id: u64) -> Option<Value> {
         let address = self.network.address(id);
         let text = self.admin(&["status", "--json", "--endpoints", &address, "--timeout-ms", "2000"]).ok()?;
@@ -400,7 +401,7 @@ impl Cluster {
         all.get(0)?.get("status").cloned()
     }
 
-    /// What all nodes say of themselves, those that answer.
+    /// The status of each node that answers.
     pub(super) fn statuses(&self) -> Vec<Value> {
         let endpoints = self.endpoints();
         let text = self.admin(&["status", "--json", "--endpoints", &endpoints, "--timeout-ms", "1000"]);
@@ -429,7 +430,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until node `id` is a voter that serves, and starts it again should it have ended where it may.
+    /// Waits until node `id` is a voter that serves. Starts it again if it has exited for an expected reason.
     ///
     /// # Errors
     /// Why it is not, after `within`, or when `given_up` says so.
@@ -465,7 +466,7 @@ impl Cluster {
     pub(super) fn export(&self, id: u64, to: &Path) -> Result<String, String> {
         let (address, to) = (self.network.address(id), to.to_string_lossy());
         let arguments = ["export", "--endpoints", &address, "--timeout-ms", "60000", "-o", &to];
-        // A busy machine is no reason to judge nothing.
+        // Try again, because a timeout on a busy machine must not prevent the verdict.
         let mut result = self.admin(&arguments);
         for _ in 1..EXPORT_ATTEMPTS {
             if result.is_ok() {
@@ -484,7 +485,7 @@ impl Cluster {
     }
 }
 
-/// What a thread that panicked left is still whole: nothing here is changed in two steps.
+/// Ignores poisoning: every change here is a single step, so a panic leaves the value valid.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use super::shell;
 
-/// The name under which the system lists these file systems, and then the number of the process that made them.
+/// The device name of these file systems. The id of the process that made them is appended.
 const DEVICE: &str = "raft-chaos-";
 
 /// What a disk writes at once.
 const BLOCK: usize = 4096;
-/// What is left whole at the beginning of each segment of the log.
+/// The bytes at the beginning of each log segment that are never damaged.
 const HEAD: usize = 4 * BLOCK;
 
 /// Its file system, if it has one, is taken away when it is dropped.
@@ -113,7 +113,7 @@ impl Disk {
         Ok(format!("byte {at} of {}", path.strip_prefix(self.data()).unwrap_or(path).display()))
     }
 
-    /// Loses everything. The node must not run.
+    /// Deletes all data. The node must not run.
     pub(super) fn wipe(&self) -> io::Result<()> {
         match fs::remove_dir_all(self.data()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -126,7 +126,7 @@ fn make(root: &Path) -> Result<(), String> {
     fs::create_dir_all(root).map_err(|e| format!("{} cannot be made: {e}", root.display()))
 }
 
-/// Takes away what runs that were killed left behind.
+/// Unmounts the file systems of runs that were killed.
 fn sweep() {
     let Ok(mounts) = fs::read_to_string("/proc/mounts") else { return };
     for line in mounts.lines() {
@@ -142,7 +142,7 @@ fn sweep() {
 impl Drop for Disk {
     fn drop(&mut self) {
         if self.limited {
-            // At once where nobody uses it any more, else as soon as that is so.
+            // A lazy unmount takes effect as soon as the file system is not in use.
             let _ = shell::run(&format!("umount -l {}", self.root.display()));
         }
     }

@@ -1,5 +1,5 @@
-//! What can go wrong: the kinds of faults, and how one is drawn. Pure: what is drawn depends on the seed alone; whom it
-//! meets is seen when it begins.
+//! The kinds of faults, and how they are drawn. A draw depends only on the seed. The affected nodes are chosen when the
+//! fault begins.
 
 use std::fmt;
 
@@ -22,8 +22,8 @@ pub enum Kind {
     CutOneWay,
     /// The link of two nodes is cut, one way or both.
     CutLink,
-    /// The nodes are cut into two halves that do not hear each other; the clients reach both. Of an even number, in one
-    /// of two ways neither half is a majority.
+    /// The nodes are split into two halves that cannot reach each other. Clients reach both. With an even number of
+    /// nodes, one variant leaves neither half a majority.
     Split,
     /// The disk of one node is filled, freed later, and the node started again if it has ended.
     DiskFull,
@@ -65,17 +65,17 @@ impl Kind {
         matches!(self, Self::CutNode | Self::CutOneWay | Self::CutLink | Self::Split)
     }
 
-    /// Whether it may meet any number of nodes, so that no other fault goes on beside it.
+    /// Whether it may affect any number of nodes. Then no other fault runs at the same time.
     pub fn is_alone(self) -> bool {
         matches!(self, Self::KillAll | Self::DamageAll | Self::Split | Self::RollingRestart)
     }
 
-    /// Whether the cluster may refuse it, or not feel it. Any other fault that cannot be made is a defect of the run.
+    /// Whether the cluster may refuse it, or not be affected. If any other fault cannot be injected, the run fails.
     pub fn may_fail(self) -> bool {
         matches!(self, Self::DiskFull | Self::Remove | Self::Transfer)
     }
 
-    /// Whether it changes who the members are. One such fault goes on at a time.
+    /// Whether it changes the membership. Only one such fault runs at a time.
     pub fn changes_members(self) -> bool {
         matches!(self, Self::Join | Self::Remove)
     }
@@ -92,22 +92,22 @@ impl fmt::Display for Kind {
 pub struct Draw {
     /// What happens.
     pub kind: Kind,
-    /// How long before it the cluster is left as it is, in milliseconds.
+    /// The pause before it begins, in milliseconds.
     pub pause_ms: u64,
     /// How long it lasts, in milliseconds.
     pub length_ms: u64,
-    /// Whether it meets the leader, where it may.
+    /// Whether it affects the leader, if that is possible.
     pub leader: bool,
-    /// Which of the nodes it meets otherwise, and in which order: each number is taken modulo what is left.
+    /// Chooses the other affected nodes, in order. Each number is taken modulo the number of remaining nodes.
     pub choices: [usize; 8],
-    /// One of two ways in which the kind may go: see there.
+    /// Chooses between the two variants that some kinds have.
     pub variant: bool,
-    /// Whether it may begin while others go on.
+    /// Whether it may begin while other faults are active.
     pub beside: bool,
 }
 
 impl Draw {
-    /// Draws the next one of `kinds`, which has some. Every draw takes the same from `rng`.
+    /// Draws a fault of one of `kinds`, which must not be empty. Every draw uses the same amount of random numbers.
     pub fn next(rng: &mut SmallRng, kinds: &[(Kind, u32)]) -> Self {
         let total: u32 = kinds.iter().map(|(_, weight)| weight).sum();
         let mut left = rng.random_range(0..total);
@@ -119,7 +119,7 @@ impl Draw {
             }
             left -= weight;
         }
-        // Most are over before a leader is missed for long, some last for many election timeouts.
+        // Most faults are short. Some last for many election timeouts.
         let length_ms = match rng.random_range(0..4) {
             0 => rng.random_range(100..800),
             1 | 2 => rng.random_range(800..4_000),
@@ -136,7 +136,7 @@ impl Draw {
         }
     }
 
-    /// `ids` in the order in which this fault takes them: the leader first if it is meant and among them.
+    /// `ids` in the order in which this fault chooses them. If it aims at the leader, that one is first.
     pub fn order(&self, ids: &[u64], leader: Option<u64>) -> Vec<u64> {
         let mut left = ids.to_vec();
         let mut order = Vec::new();

@@ -1,8 +1,8 @@
-//! Carries faults out on a cluster of processes, each on a thread of its own, never more at once than the protocol
-//! survives.
+//! Injects faults into a cluster of processes, each on its own thread, and never more at once than the protocol
+//! tolerates.
 //!
-//! A fault *claims* the nodes that it disturbs until they are voters that serve again. All claims together leave a
-//! majority of the members alone, but for the faults that stand alone. Those destroy nothing that all nodes need.
+//! A fault *claims* the nodes that it affects until they serve as voters again. A majority of the members is never
+//! claimed, except by faults that run alone. Those leave a copy of all data on some node.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,13 +18,14 @@ use super::fault::{Draw, Kind};
 use super::load;
 use super::net::Place;
 
-/// How long a node may take to serve again after a fault before that is told; it is a defect only at the end.
+/// If a node takes longer to serve again after a fault, the report mentions it. It is a defect only if the node does
+/// not serve at the end.
 const RETURN_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How often a change of the members is ordered again while its outcome is not known.
 const CHANGE_ATTEMPTS: u32 = 8;
 
-/// The members never become fewer.
+/// The least number of members.
 const MIN_MEMBERS: usize = 3;
 
 /// A fault that was really made.
@@ -32,13 +33,13 @@ const MIN_MEMBERS: usize = 3;
 pub struct Inflicted {
     /// What it was.
     pub kind: Kind,
-    /// Whom it met, in words.
+    /// A description of the affected nodes.
     pub what: String,
     /// When it began, on the clock of the histories.
     pub begin_ns: u64,
-    /// When nothing more was done to anyone, and what was broken was whole again.
+    /// When the fault was undone.
     pub healed_ns: u64,
-    /// When those whom it met served again.
+    /// When the affected nodes served again.
     pub end_ns: u64,
 }
 
@@ -55,24 +56,24 @@ struct State {
     claimed: BTreeSet<u64>,
     /// Whether the members are being changed.
     changing: bool,
-    /// How many faults go on.
+    /// How many faults are active.
     running: usize,
     done: Vec<Inflicted>,
     notes: Vec<String>,
 }
 
-/// What a drawn fault needs, seen when it begins.
+/// The nodes for a drawn fault, chosen when it begins.
 struct Plan {
     kind: Kind,
     /// What it disturbs.
     nodes: Vec<u64>,
-    /// The order in which it takes those that it may need besides.
+    /// Further nodes that it may need, in the order in which it takes them.
     others: Vec<u64>,
     what: String,
 }
 
 impl<'a> Inflictor<'a> {
-    /// Nothing happens yet. `stopping` ends what goes on early, healed.
+    /// Injects nothing yet. When `stopping` is set, active faults are undone early.
     pub fn new(cluster: &'a Cluster, stopping: &'a AtomicBool) -> Self {
         Self { cluster, stopping, state: Mutex::default() }
     }
@@ -106,7 +107,7 @@ impl<'a> Inflictor<'a> {
         });
     }
 
-    /// What was done, in order of its beginning, and what was seen that is worth telling.
+    /// The injected faults in the order in which they began, and the remarks for the report.
     pub fn into_done(self) -> (Vec<Inflicted>, Vec<String>) {
         let state = self.state.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut done = state.done;
@@ -121,7 +122,7 @@ impl<'a> Inflictor<'a> {
     fn sleep_until(&self, wake: Instant, until: Instant) {
         while Instant::now() < wake && !self.is_over(until) {
             std::thread::sleep(Duration::from_millis(20));
-            // A process that ended without a reason is noticed while it is known what went on.
+            // Check for unexpected exits now, so that they are reported next to the fault before them.
             if lock(&self.state).running == 0 {
                 self.cluster.check_running();
             }
@@ -134,13 +135,13 @@ impl<'a> Inflictor<'a> {
         }
     }
 
-    /// Whom the fault meets, and claims them; `None` if it cannot be now.
+    /// Chooses and claims the nodes for the fault. `None` if it is not possible now.
     fn plan(&self, draw: &Draw) -> Option<Plan> {
         let leader = self.cluster.leader();
         let members: Vec<u64> = self.cluster.members().into_iter().collect();
         let strangers: Vec<u64> = self.cluster.ids().into_iter().filter(|id| !members.contains(id)).collect();
         let order = draw.order(&members, leader);
-        // With as many members as may be, or as few, a change goes the other way.
+        // At the limits on the number of members, a join becomes a removal, and the reverse.
         let kind = match draw.kind {
             Kind::Join if strangers.is_empty() => Kind::Remove,
             Kind::Remove if members.len() <= MIN_MEMBERS => Kind::Join,
@@ -154,7 +155,7 @@ impl<'a> Inflictor<'a> {
             Kind::KillAll | Kind::DamageAll | Kind::RollingRestart => order.clone(),
             Kind::Split if draw.variant => order[..order.len() / 2].to_vec(),
             Kind::Split => order[..(order.len() - 1) / 2].to_vec(),
-            // Whoever is not there disturbs nobody.
+            // A node that is no member yet is not needed for a majority.
             Kind::Join => vec![strangers[draw.choices[0] % strangers.len()]],
             Kind::Transfer => Vec::new(),
             Kind::DiskFull => vec![*free.iter().find(|id| self.cluster.can_fill(**id))?],
@@ -162,7 +163,7 @@ impl<'a> Inflictor<'a> {
         };
         let disturbed: BTreeSet<u64> = state.claimed.iter().chain(&nodes).copied().collect();
         let disturbed = disturbed.iter().filter(|id| members.contains(id)).count();
-        // Whoever joins or leaves changes what a majority is: one less may be disturbed beside it.
+        // A membership change alters the majority, so one node less may be affected meanwhile.
         let changing = usize::from(state.changing || kind.changes_members());
         let survives = disturbed + changing <= (members.len() - 1) / 2 || (disturbed <= 1 && !state.changing);
         if !kind.is_alone() && !survives || kind.changes_members() && state.changing {
@@ -172,7 +173,7 @@ impl<'a> Inflictor<'a> {
         state.changing |= kind.changes_members();
         state.running += 1;
         let others: Vec<u64> = match kind {
-            // Whoever leads cannot be given leadership.
+            // The target must not be the leader.
             Kind::Transfer => free.into_iter().filter(|id| Some(*id) != leader).collect(),
             _ => order.into_iter().filter(|id| !nodes.contains(id)).collect(),
         };
@@ -213,7 +214,7 @@ impl<'a> Inflictor<'a> {
         }
     }
 
-    /// Those of `nodes` who are members still serve again.
+    /// Waits until those of `nodes` that are still members serve again.
     fn await_return(&self, nodes: &[u64]) -> Result<(), String> {
         let members = self.cluster.members();
         let given_up = || self.stopping.load(Ordering::Relaxed);
@@ -223,7 +224,7 @@ impl<'a> Inflictor<'a> {
         Ok(())
     }
 
-    /// Returns what else is to be said of it, or why it was not made.
+    /// Injects the fault. Returns an addition to its description, or why it failed.
     fn inflict(&self, draw: &Draw, plan: &Plan, until: Instant) -> Result<&'static str, String> {
         let cluster = self.cluster;
         let dwell = || self.sleep_until(Instant::now() + Duration::from_millis(draw.length_ms), until);
@@ -246,13 +247,13 @@ impl<'a> Inflictor<'a> {
             Kind::DiskFull => {
                 let id = plan.nodes[0];
                 cluster.fill_disk(id);
-                // The load alone fits for long into what the store has taken already.
+                // The usual load would fit into the store's existing files for a long time.
                 let loaded = load::burst(cluster);
                 dwell();
                 let ended = !cluster.runs(id);
                 cluster.free_disk(id);
                 loaded?;
-                // One that has not met the full disk in a write goes on as if nothing had been.
+                // If no write has failed, the node keeps running and the fault had no effect.
                 if ended { Ok("") } else { Err("it ran on".to_owned()) }
             }
             Kind::Damage | Kind::DamageAll => {
@@ -277,7 +278,7 @@ impl<'a> Inflictor<'a> {
                         cluster.stop(*id)?;
                     }
                     cluster.start(*id)?;
-                    // Of one that does not return is told when all are waited for.
+                    // A node that does not return is reported later, when all nodes are waited for.
                     if self.await_return(&[*id]).is_err() || self.is_over(until) {
                         break;
                     }
@@ -290,7 +291,7 @@ impl<'a> Inflictor<'a> {
     /// Cuts links, waits and mends them.
     fn cut(&self, draw: &Draw, plan: &Plan, dwell: &dyn Fn()) -> Result<(), String> {
         let network = self.cluster.network();
-        // Those who are no members are cut too: they may be joining.
+        // Cut off the other nodes too, because they may be joining.
         let outside = self.cluster.ids().into_iter().filter(|id| !plan.nodes.contains(id));
         let outside: Vec<Place> = outside.map(Place::Node).collect();
         let inside: Vec<Place> = plan.nodes.iter().map(|id| Place::Node(*id)).collect();
@@ -335,7 +336,7 @@ impl<'a> Inflictor<'a> {
         result
     }
 
-    /// A node that is no member joins; in one of two ways it is killed on the way.
+    /// Lets a node join. In one variant, it is killed while it joins.
     fn join(&self, draw: &Draw, id: u64) -> Result<(), String> {
         let cluster = self.cluster;
         cluster.kill(id);
@@ -358,7 +359,7 @@ impl<'a> Inflictor<'a> {
             match self.cluster.order(&["member", "remove"], &[&id.to_string()]) {
                 Ok(_) => {
                     self.cluster.set_member(id, false);
-                    // It may learn of it, or not.
+                    // In one variant, the node has no time to learn of its removal.
                     let wait = if draw.variant { 0 } else { draw.length_ms.min(2_000) };
                     std::thread::sleep(Duration::from_millis(wait));
                     self.cluster.kill(id);
@@ -378,7 +379,7 @@ impl<'a> Inflictor<'a> {
         let to = plan.others.first().ok_or("nobody can take it")?.to_string();
         let arguments: &[&str] = if draw.variant { &["--to", &to] } else { &[] };
         let said = self.cluster.order(&["transfer-leader"], arguments)?;
-        // It may have come to lead since it was chosen.
+        // It may have become the leader since it was chosen.
         if said.contains("leads already") { Err(said.trim().to_owned()) } else { Ok(()) }
     }
 }

@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 /// The length of the values. What is stored is the name of the value, filled up with dots.
 pub const VALUE_BYTES: usize = 128;
 
-/// What one process is told besides the endpoints and the time.
+/// The options of one load process, besides the endpoints and the duration.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
     /// How its results are named.
@@ -22,7 +22,8 @@ pub struct Kind {
     pub consistency: &'static str,
 }
 
-/// The processes of a run. No deletes: a key that comes and goes says less about which write was seen.
+/// The load processes of a run. They do not delete, because a read that finds no value does not show which write it has
+/// seen.
 pub const KINDS: [Kind; 3] = [
     Kind { name: "at the leader", mix: "put=40,get=40,cas=20", consistency: "linearizable" },
     Kind { name: "reads by lease", mix: "put=40,get=50,cas=10", consistency: "lease" },
@@ -55,7 +56,7 @@ impl Load {
     /// Starts the process number `index` for `seconds`, which writes into `dir`.
     ///
     /// # Errors
-    /// If there can be no process for it.
+    /// If the process cannot be started.
     pub fn start(
         cluster: &Cluster,
         dir: &std::path::Path,
@@ -87,7 +88,8 @@ impl Load {
         Ok(Self { kind, child, history, result, log })
     }
 
-    /// Waits for its end and returns where its history is. That nothing was answered is a defect of `cluster`.
+    /// Waits for the process to end, and returns the path of its history. If no operation was answered, records a
+    /// defect of `cluster`.
     ///
     /// # Errors
     /// If there is no whole history, or it does not end before `end`.
@@ -117,7 +119,7 @@ impl Load {
 /// more room than it had.
 ///
 /// # Errors
-/// If it could not be run. That nothing was answered is none.
+/// If the process could not be run. Unanswered writes are no error.
 pub(super) fn burst(cluster: &Cluster) -> Result<(), String> {
     let status = cluster
         .client_command()

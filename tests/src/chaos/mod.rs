@@ -5,13 +5,13 @@
 //!   survives.
 //! - [`cluster`]: the processes; [`net`]: where they live and how links are cut; [`disk`]: their disks; `shell`: commands
 //!   of the system.
-//! - [`load`]: `raft-kv bench`, whose histories are judged; [`verdict`]: the judgement; [`windows`]: when nothing was
-//!   acknowledged, and what went on then.
+//! - [`load`]: `raft-kv bench`, which records histories; [`verdict`]: checks them; [`windows`]: the times without an
+//!   acknowledged write, and their causes.
 //! - [`program`]: where `raft-kv` comes from. [`run`]: a whole run, and its report.
 //!
 //! `bin/chaos` runs it; `docs/chaos.md` says how to read what it prints.
 
-// Real processes keep real time.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod cluster;
@@ -29,8 +29,8 @@ pub mod windows;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Now, in nanoseconds since 1970 as this machine's clock was when this was first asked: the clock of the histories,
-/// whose writers count in the same way.
+/// The clock of the histories: monotonic nanoseconds since 1970. It reads the system time once, as `raft-kv bench`
+/// does.
 pub fn clock_ns() -> u64 {
     static STARTED: OnceLock<(Instant, u64)> = OnceLock::new();
     let (instant, ns) = STARTED.get_or_init(|| {

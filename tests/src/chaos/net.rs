@@ -1,5 +1,5 @@
-//! Where the processes live: a network namespace for each, joined by a bridge in one more, in which links can be cut;
-//! or loopback, where namespaces cannot be made.
+//! The network of a run. Each process has a network namespace, and a bridge in another one connects them and can cut
+//! links. If namespaces are not available, all use loopback.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::Command;
@@ -24,7 +24,7 @@ pub enum Place {
 /// Where nodes and clients run.
 #[derive(Debug)]
 pub enum Network {
-    /// In namespaces, which go when it is dropped.
+    /// In namespaces, which are removed when this is dropped.
     Namespaces(Namespaces),
     /// On loopback; links cannot be cut.
     Loopback {
@@ -51,7 +51,8 @@ impl Network {
     /// If there are no free ports.
     pub fn loopback(nodes: u64) -> Result<Self, String> {
         let [_, _, high, low] = std::process::id().to_be_bytes();
-        // Hosts of this run's own, so that no outgoing connection takes the port of a node that is down for a moment.
+        // Use loopback addresses that only this run uses. Otherwise an outgoing connection could take the port of a
+        // node that is down.
         let own = Ipv4Addr::new(127, 1 + high % 250, low, 1);
         let bind = || TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind("127.0.0.1:0"));
         // All are held until all are chosen: a port given back may be given out again at once.
@@ -170,7 +171,7 @@ impl Drop for Namespaces {
     }
 }
 
-/// Removes what runs that were killed left behind.
+/// Removes the namespaces of runs that were killed.
 fn sweep() {
     let Ok(list) = shell::run("ip netns list") else { return };
     for name in list.lines().filter_map(|line| line.split_whitespace().next()) {

@@ -8,7 +8,7 @@ use super::shell;
 /// Builds `raft-kv` in the profile and the target directory of this program.
 ///
 /// # Errors
-/// What cargo needs, or that it failed.
+/// If cargo cannot be run, or the build fails.
 pub fn build() -> Result<PathBuf, String> {
     let me = std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?;
     let profile = me.parent().ok_or("this program is in no directory")?;
@@ -29,7 +29,7 @@ pub fn build() -> Result<PathBuf, String> {
     Ok(profile.join("raft-kv"))
 }
 
-/// What [`find`] takes for the made-up release after this one.
+/// The name of the made-up next release, for [`find`].
 pub const NEXT_RELEASE: &str = "next-release";
 
 /// The program that `given` names: its path; a revision of this repository; or [`NEXT_RELEASE`], which is this workspace with
@@ -66,8 +66,7 @@ pub fn find(given: &str) -> Result<PathBuf, String> {
     build_in(&place, &clone, commit, &[])
 }
 
-/// Where programs are compiled without any optimization, from the directory in which this workspace is. They share what their
-/// dependencies compile to.
+/// The directory below `target` for builds without optimization. They share their compiled dependencies.
 pub const UNOPTIMIZED: &str = "unoptimized";
 
 /// Builds `raft-kv` of the workspace at `source` and keeps it in `place` under `name`.

@@ -24,13 +24,13 @@ pub const STRANGERS: u64 = 2;
 /// takes, because the machine may be busy: only a defect reaches it.
 const HEALED_PATIENCE: Duration = Duration::from_secs(600);
 
-/// Of the run's time, how much is left at its end for the cluster to serve undisturbed.
+/// The last part of a run has no faults. Its length is that of the run divided by this.
 const CALM_SHARE: u32 = 8;
 
 /// How large a disk is, in MiB, where disks are limited.
 const DISK_MB: u64 = 256;
 
-/// What is to be done.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The program `raft-kv`.
@@ -39,26 +39,26 @@ pub struct Settings {
     pub dir: PathBuf,
     /// How long there is load, in seconds.
     pub seconds: u64,
-    /// What the faults are drawn from.
+    /// The seed of the faults.
     pub seed: u64,
     /// How many nodes form the cluster.
     pub nodes: u64,
     /// Whether to run on loopback even where namespaces can be made.
     pub loopback: bool,
-    /// The faults that come first, and must have been made, but for those that cannot be made here.
+    /// The faults that come first. The run fails if one was not injected, unless this machine does not support it.
     pub required: Vec<Kind>,
     /// The load of each process.
     pub amount: Amount,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// What it says, several lines.
+    /// The text of the report.
     pub text: String,
     /// The last line.
     pub last_line: String,
-    /// Whether nothing happened that must not.
+    /// Whether no defect was found.
     pub good: bool,
 }
 
@@ -128,7 +128,7 @@ pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, Stri
 }
 
 impl Seen {
-    /// Service that was missing though no fault went on, and faults that were required and not made, in words.
+    /// Describes outages that no fault explains, and required faults that were not injected.
     fn missing(&self, required: &[Kind]) -> Vec<String> {
         let outage = |window: &Window| {
             let unexplained_ns = window.unexplained_ns(&self.faults);
@@ -152,7 +152,7 @@ impl Seen {
     }
 }
 
-/// Network, disks and processes that are not started yet; says into `text` what cannot be done here.
+/// Creates network, disks and nodes, but starts none. Adds to `text` which faults this machine does not support.
 fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     let total = settings.nodes + STRANGERS;
     let made = if settings.loopback { Err("as was asked".to_owned()) } else { Network::namespaces(total) };
@@ -181,8 +181,8 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     if let Some(reason) = unlimited {
         let _ = writeln!(text, "chaos: no disks of limited size ({reason}); left out: full disks");
     }
-    // A leader that was cut off believes for the longest election timeout that it leads, and of several others one is a
-    // candidate long before: that is the time in which a read by lease may go wrong.
+    // A leader that was cut off steps down only after the longest election timeout, while another node campaigns much
+    // earlier. In between, a wrong lease would cause stale reads.
     let elections = ["--lease-reads", "--election-max-ms", "3000"];
     let storage = ["--snapshot-every", "3000", "--snapshot-keep", "300", "--cache-mb", "16"];
     let options = elections.into_iter().chain(storage).map(str::to_owned).collect();
@@ -198,7 +198,7 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     Ok(Cluster::new(settings.program.clone(), network, settings.dir.clone(), disks, settings.nodes, options))
 }
 
-/// The faults that can be had here.
+/// The faults that this machine supports.
 fn kinds_here(cluster: &Cluster) -> Vec<(Kind, u32)> {
     let can_fill = cluster.ids().into_iter().any(|id| cluster.can_fill(id));
     let here =
@@ -206,7 +206,7 @@ fn kinds_here(cluster: &Cluster) -> Vec<(Kind, u32)> {
     Kind::ALL.into_iter().filter(|(kind, _)| here(*kind)).collect()
 }
 
-/// What must not have happened, each in words, and what is said of the history.
+/// The defects that were found, and the verdict on the history.
 pub(crate) struct Judged {
     pub(crate) defects: Vec<String>,
     pub(crate) history: String,
@@ -227,7 +227,7 @@ pub(crate) fn judge(
             Err(reason) => cluster.defect(format!("node {id} cannot be read in the end: {reason}")),
         }
     }
-    // Whoever ended without a reason is found by this.
+    // This finds nodes that have exited unexpectedly.
     cluster.check_running();
     let mut defects = cluster.take_defects();
     for id in cluster.ids() {

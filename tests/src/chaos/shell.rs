@@ -1,4 +1,4 @@
-//! Commands of the system, run to their end, with what they said if they failed.
+//! Runs system commands, and reports their output if they fail.
 
 use std::process::{Command, Stdio};
 

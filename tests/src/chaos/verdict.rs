@@ -1,5 +1,5 @@
-//! The judgement: whether what clients saw is linearizable, whether everything acknowledged is there on every node, and
-//! whether any node says that something happened which must not.
+//! The checks after a run: the history is linearizable, every node has all acknowledged writes, and no node has logged
+//! an unexpected error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufReader;
@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::load::VALUE_BYTES;
 use crate::history::{self, Op, Operation, Outcome};
 
-/// The clients of each history get numbers of their own: this far apart. Final reads come after them all.
+/// The distance between the client numbers of two histories. The final reads get numbers above all of them.
 const CLIENTS_APART: u64 = 1_000_000;
 
 /// Reads the histories of several loads into one. They share no keys.
@@ -69,9 +69,8 @@ fn value_name(value: &str) -> String {
     if value.len() == VALUE_BYTES && !name.contains('.') { name.to_owned() } else { value.to_owned() }
 }
 
-/// Acknowledged writes that are certainly gone: what a final read found was overwritten, for certain, by a write that
-/// was acknowledged, or no value was found though one was written. Each in words. This asks less than linearizability
-/// does, and in another way.
+/// Describes the acknowledged writes that are certainly lost: a final read found no value, or a value that such a write
+/// had overwritten. This check is weaker than linearizability, but independent of its checker.
 pub fn lost_writes(operations: &[Operation], finals: &[Operation]) -> Vec<String> {
     let is_write = |operation: &&Operation| matches!(operation.op, Op::Put | Op::Cas);
     // For each value, when its write was certainly over; for each key, the acknowledged write that began last.
@@ -106,11 +105,11 @@ pub fn lost_writes(operations: &[Operation], finals: &[Operation]) -> Vec<String
     lost
 }
 
-/// How a joiner says that it was refused, perhaps by a member with an outdated view: the run tells of it, and starts it
-/// again until it is a member.
+/// The error of a joining node that was refused, perhaps by a member with an outdated membership. The run mentions
+/// this, and starts the node again.
 const REFUSED: &str = "the node cannot become a member of its cluster";
 
-/// What the log of a node tells that must not happen. Errors with one of the `expected` words may.
+/// The unexpected errors in a node's log. Those that contain one of `expected` are allowed.
 pub fn log_defects(log: &str, expected: &[&str]) -> Vec<String> {
     let panicked = |line: &&str| line.contains(" panicked at ");
     let expected = |line: &str| line.contains(REFUSED) || expected.iter().any(|words| line.contains(words));
@@ -149,7 +148,8 @@ mod tests {
             operation(Op::Cas, Some("c"), 5, Some(7)),
             operation(Op::Put, Some("d"), 1, None),
         ];
-        // Concurrent with the last acknowledged one, or of unknown outcome: may be what came last.
+        // These may be the final value: they are concurrent with the last acknowledged write, or their outcome is
+        // unknown.
         for there in ["b", "c", "d"] {
             assert_eq!(lost_writes(&writes, &found(Some(there))), [""; 0], "{there}");
         }

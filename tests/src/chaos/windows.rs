@@ -1,5 +1,5 @@
-//! When no write was acknowledged, and which faults went on then. Pure. Reads are left out: a lease or a follower still
-//! answers them where nothing can be written.
+//! Finds the times without an acknowledged write, and the faults that were active then. Reads do not count, because a
+//! lease or a follower may answer them while nothing can be written.
 
 use super::inflict::Inflicted;
 use crate::history::{Op, Operation, Outcome};
@@ -7,11 +7,11 @@ use crate::history::{Op, Operation, Outcome};
 /// Windows shorter than this are not listed.
 pub const LISTED_NS: u64 = 1_000_000_000;
 
-/// A fault may still be felt for so long after those whom it met serve again: connections are made anew, leaders found.
+/// How long a fault may have effects after its nodes serve again. Clients must reconnect and find the leader.
 const AFTERMATH_NS: u64 = 2_000_000_000;
 
-/// So much of a window may go by while no fault goes on. An election takes a second or two, all nodes started at once on
-/// a busy machine were seen to take ten.
+/// The longest part of a window that may pass without an active fault. An election takes a second or two, and a restart
+/// of all nodes on a busy machine has taken ten.
 pub const TOLERATED_NS: u64 = 30_000_000_000;
 
 /// A time without an acknowledged write.
@@ -29,7 +29,7 @@ impl Window {
         (self.end_ns - self.begin_ns) / 1_000_000
     }
 
-    /// How much of it went by while no fault went on. `faults` are in order of their beginning.
+    /// How much of it passed without an active fault. `faults` must be sorted by their beginning.
     pub fn unexplained_ns(&self, faults: &[Inflicted]) -> u64 {
         let (mut unexplained, mut at) = (0, self.begin_ns);
         for fault in faults {
@@ -54,7 +54,7 @@ pub fn windows(mut times: Vec<u64>, begin: u64, until: u64) -> Vec<Window> {
     times.windows(2).map(|pair| Window { begin_ns: pair[0], end_ns: pair[1] }).collect()
 }
 
-/// The faults that went on in the window, or a moment before it.
+/// The faults that were active in the window, or shortly before it.
 pub fn causes<'a>(window: &Window, faults: &'a [Inflicted]) -> Vec<&'a Inflicted> {
     let meets = |fault: &&Inflicted| {
         fault.begin_ns <= window.end_ns && fault.end_ns.saturating_add(AFTERMATH_NS) >= window.begin_ns

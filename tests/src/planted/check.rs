@@ -1,4 +1,4 @@
-//! The groups of checks that are asked about a defect.
+//! The groups of tests that are run with a defect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ pub struct Check {
     pub name: &'static str,
     /// What it runs, in words.
     pub what: &'static str,
-    /// The directories whose code it runs: it is asked about defects there.
+    /// The directories whose code it runs. It is run only with defects there.
     runs: &'static [&'static str],
     /// The programs that it runs, one after the other.
     programs: &'static [Program],
-    /// The unchanged copy takes seconds. What takes longer than this has hung, which is a way of noticing; where the
-    /// check searches, it has only given up, which is none.
+    /// The time limit. A test that exceeds it hangs, and so has noticed the defect. A search that exceeds it has only
+    /// given up.
     limit: Duration,
     searches: bool,
 }
@@ -44,7 +44,7 @@ enum Target {
     Bin(&'static str),
 }
 
-/// A test that reads the engine's source, and finds the twins in it strange.
+/// This test reads the engine's source, and would fail because of the twins.
 const READS_THE_SOURCE: &str = "every_call_that_changes_the_engine";
 
 /// The packages of the protocol, and the directories of their code.
@@ -206,7 +206,7 @@ const fn bin(name: &'static str, arguments: &'static [&'static str]) -> Program 
     Program { package: TESTS, target: Target::Bin(name), arguments }
 }
 
-/// What a check came to.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -217,7 +217,7 @@ pub enum Verdict {
     },
     /// It failed.
     Noticed {
-        /// After how long that showed.
+        /// The time until the failure.
         seconds: f64,
         /// What failed.
         by: String,
@@ -286,8 +286,7 @@ pub fn build(scratch: &Scratch, checks: &[&Check]) -> Result<Executables, String
     Ok(executables)
 }
 
-/// Sees whether what defects are planted in compiles, with all of them. Takes what others have built of the libraries below
-/// from `target`.
+/// Checks that the code compiles with all defects in it. Reuses the compiled dependencies in `target`.
 ///
 /// # Errors
 /// What cargo says, if it does not.
@@ -327,7 +326,7 @@ fn build_together(
     Ok(executables(&output.stdout))
 }
 
-/// Finds the programs in what cargo says of each thing that it built.
+/// Finds the built programs in cargo's JSON messages.
 fn executables(messages: &[u8]) -> Executables {
     let mut executables = Executables::new();
     for line in messages.split(|byte| *byte == b'\n') {
@@ -428,7 +427,7 @@ fn test_failed(line: &str) -> bool {
     line.starts_with("test ") && line.ends_with(" ... FAILED")
 }
 
-/// A panic, or a scope of the search in which something is broken or was not come upon.
+/// Whether a line reports a panic, or a scope of the search that has a violation or misses an expected state.
 fn program_failed(line: &str) -> bool {
     (line.starts_with("thread '") && line.contains(" panicked at "))
         || (line.starts_with("scope=") && (line.contains(" broken=") || line.contains(" missing=")))
@@ -439,8 +438,7 @@ fn out_of_memory(output: &str) -> bool {
     output.lines().any(|line| line.starts_with("memory allocation of"))
 }
 
-/// What failed, in a few words: the scenarios that say otherwise; of what is one test, or none, what broke; else the
-/// test.
+/// A short description of a failure: the failed scenarios, the violated invariant, or the name of the test.
 fn clue(target: &Target, output: &str) -> String {
     let lines = || output.lines().map(str::trim);
     let scenarios: Vec<&str> =
@@ -470,7 +468,7 @@ fn clue(target: &Target, output: &str) -> String {
     }))
 }
 
-/// The longest that is said of one failure, in characters.
+/// The longest description of a failure, in characters.
 const CLUE_MAX: usize = 160;
 
 fn shortened(words: &str) -> String {

@@ -59,7 +59,7 @@ impl Edit {
 }
 
 impl Defect {
-    /// The files that it changes, with the text that each of them is to have, of the workspace at `root`.
+    /// The files that it changes in the workspace at `root`, each with its new text.
     ///
     /// # Errors
     /// Says which change no longer applies.
@@ -76,7 +76,7 @@ impl Defect {
         Ok(files)
     }
 
-    /// A short form of what is planted, to tell whether an earlier result is one of this very defect.
+    /// A hash of the edits. It shows whether a stored result is for the present version of this defect.
     pub fn fingerprint(&self) -> String {
         let text: String =
             self.edits.iter().map(|edit| format!("{}\n{}\n{}\n", edit.file, edit.find, edit.put)).collect();

@@ -8,17 +8,17 @@
 //! cargo run -p openraft-tests --bin planted -- --write        # docs/planted-defects.md
 //! ```
 //!
-//! - [`defect`]: what is planted. It is data, in `tests/planted/*.toml`: which file, what to find there, what to put in
-//!   its place. What is to be found must be there exactly once; a change that no longer applies is an error, never
-//!   passed over. An ordinary test (`tests/tests/planted.rs`) says so to whoever edits the engine.
+//! - [`defect`]: the defects, read from `tests/planted/*.toml`. Each names a file, a text to find, and its replacement.
+//!   The text must occur exactly once. An ordinary test (`tests/tests/planted.rs`) fails if a change of the code breaks
+//!   this.
 //! - [`twins`]: how all of them are compiled at once, and one is in force.
 //! - [`scratch`]: the copy of the workspace, and its own directory of what is built. Both are kept from run to run.
 //! - [`check`]: the groups of checks, how each is built and run.
 //! - [`process`]: running a program with limits of time and memory, and what its output says of a failure.
-//! - [`report`]: what came of it, kept from run to run, and the table.
+//! - [`report`]: the stored results, and the page that is made from them.
 //!
-//! Every group of checks is asked about every defect in code that it runs, whether another has noticed it or not. A defect that does not
-//! compile is an error in the data. Before any is in force all checks run, and must pass.
+//! Each group of tests runs with every defect in the code that it uses, even if another group has noticed it. A defect
+//! that does not compile is an error. All groups first run without a defect, and must pass.
 
 pub mod check;
 pub mod defect;

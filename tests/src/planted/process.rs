@@ -1,4 +1,4 @@
-//! Runs a program with limits of time and memory, and sees from its output when and by what it failed.
+//! Runs a program with limits on time and memory, and finds the time and the cause of a failure in its output.
 
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "real programs take real time")]
 
@@ -7,20 +7,20 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// No program gets more memory than this, in KiB: a defect may well ask for all there is.
+/// The memory limit in KiB. With a defect, a program may try to allocate everything.
 const MEMORY_KIB: u64 = 8 << 20;
 
-/// For so long a program that has failed already may go on, to say why.
+/// How long a program may continue after its first failure, to print the details.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 
-/// What became of a program.
+/// The result of a program.
 #[derive(Clone, Debug)]
 pub struct Ended {
-    /// Whether it ended by itself and said that all is well.
+    /// Whether it exited successfully.
     pub passed: bool,
-    /// Whether it had to be ended, without having said that anything is wrong.
+    /// Whether it was killed at the time limit, without having reported a failure.
     pub hung: bool,
-    /// How long it took; of a failure, until it showed.
+    /// The time until its end, or until its first failure.
     pub after: Duration,
     /// What it printed.
     pub output: String,
@@ -28,7 +28,7 @@ pub struct Ended {
 
 /// Runs `command`, for `limit` at most.
 ///
-/// `fails` says of a line whether it tells of a failure.
+/// `fails` returns whether a line reports a failure.
 ///
 /// # Errors
 /// If the program cannot be started.
@@ -73,7 +73,7 @@ fn settle(child: &mut Child, ended_itself: bool) -> std::io::Result<bool> {
     Ok(child.wait()?.success() && ended_itself)
 }
 
-/// The same program under the limit of memory, which the shell sets and then becomes the program.
+/// Wraps the command in a shell that sets the memory limit and then executes it.
 fn limited(command: Command) -> Command {
     let mut limited = Command::new("sh");
     limited.arg("-c").arg(format!("ulimit -v {MEMORY_KIB}; exec \"$0\" \"$@\""));

@@ -1,4 +1,4 @@
-//! What came of it: kept from run to run, and written as a table.
+//! The results: stored between runs, and summed up on a page.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::check::{CHECKS, Check, Verdict};
 use super::defect::{Defect, Kind};
 
-/// Under this name stands what came of the unchanged copy. No defect has it.
+/// The name for the results without a defect.
 const NOTHING: &str = "(nothing planted)";
 
-/// Where what came of the defects is kept, from the root of the workspace: the page is made of it.
+/// The file with the results, relative to the workspace.
 pub const KEPT: &str = "tests/planted/results.json";
 
 /// The page, from the root of the workspace.
@@ -32,7 +32,7 @@ struct Known {
 }
 
 impl Results {
-    /// Those kept for the workspace at `root`.
+    /// Reads the stored results of the workspace at `root`.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -47,7 +47,7 @@ impl Results {
         Ok(Self { of })
     }
 
-    /// Keeps them, one defect a line, and forgets those which are there no more.
+    /// Writes the results, one defect on each line. Drops those of defects that no longer exist.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -65,13 +65,13 @@ impl Results {
         std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// What `check` came to where `defect` was planted (`None`: nothing was), if that is known.
+    /// The stored result of `check` with `defect`. If that is `None`, the result without a defect.
     pub fn get(&self, defect: Option<&Defect>, check: &str) -> Option<&Verdict> {
         let (name, fingerprint) = key(defect);
         self.of.get(name).filter(|known| known.fingerprint == fingerprint)?.verdicts.get(check)
     }
 
-    /// Takes up what `check` came to.
+    /// Records the result of `check`.
     pub fn put(&mut self, defect: Option<&Defect>, check: &str, verdict: Verdict) {
         let (name, fingerprint) = key(defect);
         let known = self.of.entry(name.to_owned()).or_default();
@@ -167,7 +167,7 @@ does not end within its time limit has noticed the defect, except for `search`, 
 |---|---|---|---|---|---|
 ";
 
-/// What stands between the two tables.
+/// The text between the two tables.
 const AREAS: &str = "
 ## Defects by area
 

@@ -16,8 +16,8 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// The copy below `directory`, brought to what stands in the workspace at `root`, but for the files that are `other`
-    /// than there. A file that is the same already is left alone, so that nothing is built again for it.
+    /// Updates the copy in `directory` from the workspace at `root`. The files in `other` get the given content
+    /// instead. Unchanged files are not written, so that cargo does not build them again.
     ///
     /// # Errors
     /// If a file cannot be read or written.
@@ -28,8 +28,8 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// Runs `work` while `defect` is planted, and takes it out again whatever came of it. Should this process be killed
-    /// meanwhile, the next [`copy`](Self::copy) does.
+    /// Runs `work` while `defect` is planted, and then removes the defect. If this process is killed meanwhile, the
+    /// next [`copy`](Self::copy) removes it.
     ///
     /// # Errors
     /// If a change of the defect does not apply, or a file cannot be written.
@@ -57,12 +57,12 @@ impl Scratch {
     }
 }
 
-/// What of a directory is copied: neither what is built nor what is hidden.
+/// Whether a file or directory is copied. Build output and hidden files are not.
 fn is_source(name: &str) -> bool {
     name != "target" && !name.starts_with('.')
 }
 
-/// Makes `to` what `from` is, but for the files of it that are `other`.
+/// Makes `to` a copy of `from`, except for the files in `other`.
 fn bring_over(from: &Path, other: &BTreeMap<PathBuf, &[u8]>, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     let (wanted, held) = (names(from)?, names(to)?);

@@ -1,9 +1,8 @@
 //! All defects compiled at once: each in a twin of the function that it changes, chosen when a program starts.
 //!
-//! Building the workspace for each defect would take hours. So the copy holds, beside a function in which defects are
-//! planted, a twin of it for each of them; the function begins by asking for the number of the defect in force, which
-//! the environment states, and calls the twin of that number. What cannot be twinned so, such as a method of a trait, is
-//! [built alone](Woven::numbers).
+//! A build for each defect would take hours. So each function with defects gets a *twin* for each of them: a copy with
+//! that defect. The original reads the number of the active defect from the environment, and calls its twin. If no twin
+//! is possible, as for a trait's method, the defect is [built alone](Woven::numbers).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +10,7 @@ use std::path::Path;
 
 use super::defect::{Defect, Edit, read};
 
-/// The environment states in it the number of the defect in force; none is, without it.
+/// The environment variable with the number of the active defect.
 pub const IN_FORCE: &str = "OPENRAFT_PLANTED_DEFECT";
 
 /// Where the function is put that reads it, and how each crate calls it.
@@ -30,7 +29,7 @@ const CRATES: &[(&str, &str)] = &[
 /// Sources in which defects have their twins.
 #[derive(Clone, Debug, Default)]
 pub struct Woven {
-    /// The files that differ from those of the workspace, and what they are.
+    /// The files that differ from the workspace, with their content.
     pub files: BTreeMap<String, String>,
     /// The numbers of the defects that have twins; those without are planted by changing the file, and built alone.
     pub numbers: BTreeMap<String, u32>,
@@ -54,7 +53,7 @@ struct Function {
 /// If a change does not apply, or a file cannot be read.
 pub fn weave<'a>(root: &Path, defects: impl Iterator<Item = &'a Defect>) -> Result<Woven, String> {
     let mut woven = Woven::default();
-    // Of each file and function, by where it begins, the twins.
+    // The twins, by file and by the position of their function.
     let mut twins: BTreeMap<String, BTreeMap<usize, Vec<(u32, String)>>> = BTreeMap::new();
     let mut texts: BTreeMap<String, String> = BTreeMap::new();
     for (number, defect) in (1..).zip(defects) {
@@ -82,8 +81,7 @@ pub fn weave<'a>(root: &Path, defects: impl Iterator<Item = &'a Defect>) -> Resu
     Ok(woven)
 }
 
-/// The functions that the edits change, by file and where they begin, as the edits make them; `None` if one cannot have
-/// a twin.
+/// The edited functions, by file and position. `None` if one cannot have a twin.
 fn changed_functions(
     edits: &[Edit],
     texts: &BTreeMap<String, String>,
@@ -104,7 +102,7 @@ fn changed_functions(
     Some(changed)
 }
 
-/// The file with the twins behind their functions, which choose between them and themselves.
+/// The file with each twin after its function, which calls the twin if that defect is active.
 fn with_twins(file: &str, text: &str, twins: &BTreeMap<usize, Vec<(u32, String)>>) -> String {
     let path =
         CRATES.iter().find(|(directory, _)| file.starts_with(directory)).map_or("crate", |(_, path)| path);
@@ -113,7 +111,7 @@ fn with_twins(file: &str, text: &str, twins: &BTreeMap<usize, Vec<(u32, String)>
         let Some(twins) = twins.get(&function.span.start) else { continue };
         let (before, after) = function.call.as_ref().expect("only such a function has twins");
         woven.push_str(&text[done..function.span.start]);
-        // What asks the environment is no constant.
+        // A function that reads the environment cannot be `const`.
         woven.push_str(&text[function.span.start..function.body].replacen("const fn ", "fn ", 1));
         for (number, _) in twins {
             let name = twin_name(&function.name, *number);
@@ -149,8 +147,8 @@ pub fn is_planted(number: u32) -> bool {{
     )
 }
 
-/// The functions of a source that is formatted as ours are: a function ends with the first brace that stands where its
-/// first line does.
+/// Finds the functions in source that rustfmt has formatted. A function ends at the first closing brace with the
+/// indentation of its first line.
 fn functions(text: &str) -> Vec<Function> {
     let mut functions = Vec::new();
     let mut of_a_trait = false;
@@ -196,7 +194,7 @@ fn function_at(text: &str, begin: usize, line: &str) -> Option<Function> {
     Some(Function { span: begin..begin + end, name, body: begin + body, call })
 }
 
-/// What stands before and behind the name in a call with the parameters that `signature` begins with.
+/// The text before and after the name in a call that passes on the parameters of `signature`.
 fn call(signature: &str, awaits: &str, in_impl: bool) -> Option<(String, String)> {
     let (mut depth, mut parts, mut part, mut last) = (0, Vec::new(), String::new(), ' ');
     let mut inside = false;

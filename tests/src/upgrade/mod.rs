@@ -1,8 +1,8 @@
-//! The upgrade of a cluster, and the way back: real nodes are replaced one by one, on their directories and under load, by
-//! nodes of another release. On the way, the cluster changes from plain text to TLS and back, in the three modes. Everything
-//! that clients saw is judged as after [`chaos`](crate::chaos), on whose processes this stands.
+//! Tests an upgrade and the way back. Under load, real nodes are replaced one by one by those of another release, on
+//! the same directories. The cluster also changes from plain text to TLS and back. The processes and the checks are
+//! those of [`chaos`](crate::chaos).
 
-// Real processes keep real time.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::{Path, PathBuf};
@@ -29,10 +29,10 @@ const NODES: u64 = 3;
 /// Which of the loads of chaos runs at each step: writes and reads at the leader, and reads on any node.
 const LOADS: [usize; 2] = [0, 2];
 
-/// How long a node may take to serve. Only a defect reaches it.
+/// How long a node may take to serve. If it takes longer, that is a defect.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// What is to be done.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The program with which the cluster begins, and to which it returns.
@@ -80,7 +80,7 @@ pub fn run(settings: &Settings) -> Result<bool, String> {
     );
     let mut upgrade = Upgrade { settings, cluster, certificate, histories: Vec::new() };
     upgrade.step("upgrade", 1, &settings.to, Some("accept"))?;
-    // Two nodes of the earlier release are left: with them there is no way to the new version.
+    // Two nodes still run the earlier release, so raising the version must be refused.
     let newest = upgrade.newest_version()?.to_string();
     match upgrade.command(&["raise-version", "--to", &newest]) {
         Ok(said) => upgrade.cluster.defect(format!("the version was raised beside earlier nodes: {said}")),
@@ -131,7 +131,7 @@ impl Upgrade<'_> {
         let start = |index| Load::start(&self.cluster, &dir, index, amount, seconds, id);
         let loads: Result<Vec<Load>, String> = LOADS.into_iter().map(start).collect();
         let loads = loads?;
-        // So that there is something under way when it is told to stop.
+        // Wait, so that requests are under way when the node is stopped.
         std::thread::sleep(Duration::from_millis(300));
         let stopped = Instant::now();
         self.cluster.stop(id)?;
@@ -177,10 +177,10 @@ impl Upgrade<'_> {
         known.ok_or_else(|| "no node says which version it knows".to_owned())
     }
 
-    /// Raises the version. From then on no node can go back, and one that is tried with the earlier program says why.
+    /// Raises the version, and checks that the earlier program then refuses to start and says why.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
         println!("{}", self.command(&["raise-version"])?.trim());
-        // Whoever leads next writes and sends what the new version allows.
+        // The next leader uses the additions of the new version.
         self.phase("after the end", &self.settings.to.clone(), Some("require"))?;
         self.plain_text_is_refused()?;
         self.cluster.stop(1)?;
@@ -197,7 +197,7 @@ impl Upgrade<'_> {
         self.cluster.wait_ready(1, PATIENCE, &|| false)
     }
 
-    /// Every node must turn away a client without TLS, in words.
+    /// Checks that every node refuses a client without TLS, and says why.
     fn plain_text_is_refused(&self) -> Result<(), String> {
         let mut command = Command::new(&self.settings.to);
         let endpoints = self.cluster.endpoints();
@@ -210,7 +210,7 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// Judges all that was seen, and what every node holds now.
+    /// Checks the histories, and the present data of every node.
     fn verdict(self) -> Result<bool, String> {
         let mut operations = verdict::read_histories(&self.histories)?;
         let members = self.cluster.members();
@@ -222,7 +222,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Whether a program has the command `go-back`. Release 0.1.0 has not, and needs directories that were made ready by it.
+/// Whether a program has the command `go-back`. Release 0.1.0 does not, and opens a newer directory only after that
+/// command.
 fn has_a_way_back(program: &Path) -> bool {
     shell::output(Command::new(program).args(["go-back", "--help"])).is_ok()
 }
@@ -235,7 +236,7 @@ fn count(operations: &[Operation], outcome: Outcome) -> usize {
     operations.iter().filter(|operation| operation.outcome == outcome).count()
 }
 
-/// How many had no success until their deadline. A cas that fails has met another value, which is an answer.
+/// How many operations had no success by their deadline. A cas that found another value does not count.
 fn failed(operations: &[Operation]) -> usize {
     let failed = |operation: &&Operation| operation.op != Op::Cas && operation.outcome == Outcome::Fail;
     operations.iter().filter(failed).count()

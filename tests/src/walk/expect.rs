@@ -1,5 +1,5 @@
-//! What a page shows against what came. `…` in a line stands for whatever varies there: a time, a port, a process id. A
-//! line of its own, it stands for any number of lines.
+//! Compares the output that a page shows with the real output. Within a line, `…` matches any text, such as a time or a
+//! port. On a line of its own, it matches any number of lines.
 
 /// What varies.
 const VARIES: char = '…';
@@ -9,7 +9,7 @@ pub fn any_lines(shown: &str) -> bool {
     shown.trim() == "…"
 }
 
-/// Whether `came` is what the line `shown` shows. Space at the end does not count.
+/// Whether the real line `came` matches the line `shown`. Trailing spaces do not count.
 pub fn line_matches(shown: &str, came: &str) -> bool {
     let (shown, came) = (shown.trim_end(), came.trim_end());
     let mut pieces = shown.split(VARIES);
@@ -26,7 +26,7 @@ pub fn line_matches(shown: &str, came: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Whether the lines that came are the lines shown, all of them.
+/// Whether all real lines match the lines that the page shows.
 pub fn lines_match(shown: &[&str], came: &[&str]) -> bool {
     match shown {
         [] => came.is_empty(),

@@ -1,16 +1,16 @@
-//! The walk: the pages that a newcomer follows are followed to the letter, from a fresh clone, so that they cannot rot.
+//! The walk: runs every command of the pages for new users in a fresh clone, so that the pages stay correct.
 //!
 //! - [`pages`]: which pages those are; a page with blocks that is not listed is an error.
-//! - [`page`]: a page's blocks as steps: commands, files, programs, and what should come out. Its directives say in
-//!   comments, which a reader does not see, what the page says in words: "in a terminal of its own", "in `src/main.rs`".
-//! - [`expect`]: what a page shows against what came.
+//! - [`page`]: turns a page's blocks into steps: commands, files, programs and expected output. Directives in HTML
+//!   comments repeat for the walk what the text tells the reader, such as "in another terminal".
+//! - [`expect`]: compares expected and real output.
 //! - `shell`: the reader's terminal, in which commands run one after another; `terminal`: further ones, in which
 //!   programs go on running.
-//! - [`walker`]: takes the steps, keeps the time.
+//! - [`walker`]: carries out the steps, and measures their time.
 //!
 //! `bin/walk` puts them together.
 
-// These are real processes, which keep real time; nothing of this is simulated.
+// Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod expect;
@@ -22,7 +22,7 @@ pub mod walker;
 
 use std::fmt;
 
-/// Why the walk cannot go on: where on which page, and what was expected there.
+/// A failed step: its page and line, and what was expected.
 #[derive(Debug)]
 pub struct Failure {
     /// The page, from the root of the repository.

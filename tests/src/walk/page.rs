@@ -8,7 +8,7 @@
 //! | `text` | what the block before it printed, or a conversation with a program in a terminal: what is typed stands after `> ` |
 //! | `rust`, `toml` | becomes a file |
 //!
-//! What a page says in words, a directive says to the walk, in a comment on the line before the block:
+//! A directive is a comment on the line before a block. It tells the walk what the text tells the reader:
 //!
 //! | directive | before | meaning |
 //! |---|---|---|
@@ -81,20 +81,20 @@ pub struct Shown {
 /// How a terminal's program is acted upon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// Ctrl-C; the program is to end.
+    /// Ctrl-C. The program must exit.
     Interrupt,
     /// SIGKILL.
     Kill,
-    /// Ctrl-D: the end of input; the program is to end well.
+    /// Ctrl-D, the end of input. The program must exit successfully.
     Close,
-    /// Nothing: the program is to end by itself, and well.
+    /// Nothing. The program must exit successfully by itself.
     Await,
 }
 
-/// What is to be done next.
+/// One step of a page.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Commands in the reader's terminal; what they print is what is shown, or nothing.
+    /// Commands in the reader's terminal. They must print what the page shows, or nothing if it shows no output.
     Run {
         /// The commands.
         commands: Vec<Command>,
@@ -246,7 +246,7 @@ pub fn steps(page: &str, text: &str) -> Result<Vec<Step>, Failure> {
     }
 }
 
-/// The commands in the prose of a page: what stands between backticks and begins as a command does.
+/// The commands in the text of a page: inline code that begins like a command.
 ///
 /// # Errors
 /// As [`items`].
@@ -354,8 +354,8 @@ impl Reading<'_> {
         }
     }
 
-    /// What is shown without further words is what the block before it printed, or is to print: a program and the
-    /// commands that run it may show the same.
+    /// A text block without a directive is the expected output of the block before it. A program and the commands that
+    /// run it may show the same output.
     fn shown(&mut self, shown: Shown, after_commands: bool) -> Result<(), Failure> {
         let program = self.program.take();
         match self.steps.last_mut() {

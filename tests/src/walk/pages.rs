@@ -26,7 +26,7 @@ pub const NOT_WALKED: [(&str, &str); 3] = [
     ("engine/docs/example.md", "its block is compiled and run as the engine's documentation"),
 ];
 
-/// Pages whose commands are for those who carry on the work, and why they are not run here.
+/// Pages for contributors, each with the reason why its commands are not run here.
 pub const FOR_CONTRIBUTORS: [(&str, &str); 7] = [
     ("docs/mutants.md", "its command needs cargo-mutants, and hours of a machine's time"),
     ("docs/chaos.md", "its command needs root and ten minutes; .ci/run has a shorter one"),
@@ -40,7 +40,7 @@ pub const FOR_CONTRIBUTORS: [(&str, &str); 7] = [
 /// The one command that the walk cannot run, because it runs the walk: `.ci/run` takes it out of the README and runs it.
 pub const TEST_COMMAND: &str = "cargo test --workspace --locked";
 
-/// What a walked page is, by its name.
+/// Reads a page.
 ///
 /// # Errors
 /// If it cannot be read.
@@ -105,7 +105,7 @@ pub fn check_all_listed(root: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks that a command that stands in a sentence of a walked page stands in a block as well, where it is run.
+/// Checks that every command in the text of a walked page is also in a block, so that it is run.
 ///
 /// # Errors
 /// The first that does not.

@@ -1,5 +1,4 @@
-//! `Shell`: the reader's terminal. One `sh` for a page, so that `cd` and variables last from command to command, as they
-//! do for whoever pastes them.
+//! `Shell`: the reader's terminal. Each page has one `sh`, so that `cd` and variables last from command to command.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,7 +11,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::terminal::end_group;
 
-/// What a command came to.
+/// The result of a command.
 pub(super) struct Outcome {
     pub(super) status: String,
     pub(super) stdout: String,
@@ -42,17 +41,17 @@ impl Drop for Shell {
     }
 }
 
-/// What surrounds a reader's programs.
+/// The environment of the reader's programs.
 #[derive(Clone)]
 pub(super) struct Surroundings {
-    /// Where programs keep what is temporary.
+    /// The directory for temporary files.
     pub(super) temp: PathBuf,
     /// Variables that the walk sets.
     pub(super) variables: Vec<(String, OsString)>,
 }
 
 impl Surroundings {
-    /// `sh` as a reader has it, in `directory`: without what the walk's own surroundings say to programs.
+    /// A command for `sh` in `directory`, without the variables that only the walk's own environment has.
     pub(super) fn sh(&self, directory: &Path) -> Command {
         let mut command = Command::new("sh");
         command.current_dir(directory).process_group(0).kill_on_drop(true);
@@ -86,7 +85,7 @@ impl Shell {
         &self.directory
     }
 
-    /// Runs a command, within a time: an error is the shell's own end, or too long a time.
+    /// Runs a command. Returns an error if the shell exits, or the time limit is over.
     pub(super) async fn run(&mut self, command: &str, within: Duration) -> io::Result<Outcome> {
         let [script, out, err] = ["command", "stdout", "stderr"].map(|name| self.papers.join(name));
         std::fs::write(&script, format!("{command}\n"))?;

@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// A line that appeared.
 struct Line {
     text: String,
-    /// On standard output, where programs say what they were asked for; else it is a log's line, which may stand between.
+    /// Whether the line is from standard output. Other lines are logs, which may appear between the expected ones.
     answer: bool,
 }
 
@@ -119,7 +119,7 @@ impl Terminal {
         Err(format!("{why}; on the screen since what matched last:\n{}", unseen.join("\n")))
     }
 
-    /// `None`: nothing yet that decides it.
+    /// Searches the output for the line. `None` if more output is needed to decide.
     fn look_for(&mut self, shown: &str, after_any: bool) -> Option<Result<(), String>> {
         let lines = self.screen.lines();
         for (index, line) in lines.iter().enumerate().skip(self.seen) {
@@ -173,18 +173,18 @@ async fn show(output: impl AsyncRead + Unpin, answer: bool, screen: Arc<Screen>)
     }
 }
 
-/// Sends a group of processes a signal, and says whether there was anyone. By a shell, as there is no other safe way.
+/// Sends a signal to a process group, and returns whether it exists. Uses a shell, to avoid unsafe code.
 fn signal_group(group: u32, signal: &str) -> bool {
     let kill = format!("kill -s {signal} -- -{group} 2>/dev/null");
     std::process::Command::new("sh").args(["-c", &kill]).status().is_ok_and(|status| status.success())
 }
 
-/// Ends every process of the group that `child` leads, and waits until they are gone, for a moment at most: what cannot be
-/// killed is not to hold up whoever wants to say so.
+/// Kills the process group of `child`, and waits for its end. The wait is short, so that a process which cannot be
+/// killed does not delay the report.
 pub(super) fn end_group(child: &mut Child, group: u32) {
     signal_group(group, "KILL");
     for _ in 0..100 {
-        // Whoever is not asked for stays in the group. An error says that it is gone.
+        // A child stays in its group until it is waited for. An error means that it is gone.
         let _ = child.try_wait();
         if !signal_group(group, "0") {
             return;

@@ -1,4 +1,4 @@
-//! `Walker`: takes the steps of a page, as its reader would, and keeps the time apart that goes into compiling.
+//! `Walker`: carries out the steps of a page as a reader would. It counts the time for compiling separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use super::page::{Act, Command, Shown, Step};
 use super::shell::{Outcome, Shell, Surroundings};
 use super::terminal::Terminal;
 
-/// How long a command may take, or something that is to appear in a terminal.
+/// The time limit for a command, or for expected output in a terminal.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long compiling may take.
 const COMPILING: Duration = Duration::from_secs(40 * 60);
@@ -27,7 +27,7 @@ pub struct Walker {
     clone: PathBuf,
     /// The `Cargo.toml` that the guide tells its reader to write, for programs that another page shows whole.
     manifest: Option<String>,
-    /// A `Cargo.lock` to lay beside a new package, so that it is compiled from the versions that are proved.
+    /// A `Cargo.lock` for new packages, so that they use the tested versions.
     lock: Option<PathBuf>,
     /// Variables set for all that runs.
     variables: Vec<(String, OsString)>,
@@ -162,7 +162,7 @@ impl Walker {
         }
     }
 
-    /// Compiles what a command is going to run, so that its time is not taken for the command's.
+    /// Compiles the program of a command first, so that this time does not count for the command.
     async fn compile(
         &mut self,
         reader: &mut Reader<'_>,
@@ -192,7 +192,8 @@ impl Walker {
                 "one in which a program runs",
             ));
         }
-        // A new terminal begins where the reader is, and goes its own ways: a shell within the shell.
+        // A new terminal begins in the reader's directory. It is a subshell, so its changes do not affect the first
+        // one.
         let mut before = String::new();
         for command in commands {
             if let Some(build) = build_of(&command.text) {
@@ -363,7 +364,7 @@ impl Reader<'_> {
     }
 }
 
-/// What compiles what the command runs, where it is a `cargo run`.
+/// For a `cargo run` command, the command that only builds its program.
 fn build_of(command: &str) -> Option<String> {
     let arguments = command.trim_start().strip_prefix("cargo run")?;
     let arguments = arguments

@@ -19,7 +19,8 @@ use raft_log::{Callback, RaftLog};
 
 use super::{Proposal, Types, indexes};
 
-/// By default, the log waits a millisecond for more writes before each sync. With so many clients, this makes it faster.
+/// By default, the log waits a millisecond for more writes before each sync. From this number of clients on, that makes
+/// it faster.
 const MANY_CLIENTS: usize = 256;
 
 /// What the log stores of an entry beside its log id.
@@ -59,7 +60,7 @@ impl Decode for Payload {
     }
 }
 
-/// Whom the log tells that data is durable.
+/// The callback for a flush.
 enum Flushed {
     Append(IOFlushed<Types>),
     Other(oneshot::Sender<io::Result<()>>),
@@ -69,7 +70,7 @@ impl Callback for Flushed {
     fn send(self, result: io::Result<()>) {
         match self {
             Self::Append(flushed) => flushed.io_completed(result),
-            // Whoever asked may be gone.
+            // The caller may have gone.
             Self::Other(waiting) => drop(waiting.send(result)),
         }
     }

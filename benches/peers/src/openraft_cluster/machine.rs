@@ -73,7 +73,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, u64>>, io::Error> {
-        // The state is in memory and never behind: what it is now serves as well as what it was.
+        // The present state serves as the snapshot: it is in memory, and at least as new as the last one.
         Ok(self.applied.map(|_| self.snapshot()))
     }
 }

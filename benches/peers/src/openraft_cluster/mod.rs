@@ -1,7 +1,7 @@
 //! The peer: three nodes of the published `openraft` in one process, everything in memory, or with logs on disk.
 //!
-//! It gets what its documentation offers to make it fast: entries that are cheap to clone, logs read under one lock, a
-//! network without copies, large batches. What is left is its own work.
+//! It is configured for speed as its documentation advises: entries that are cheap to clone, logs read under one lock,
+//! a network without copies, and large batches.
 
 mod disk_log;
 mod log;
@@ -36,7 +36,7 @@ openraft::declare_raft_types!(
 
 type Node = Raft<Types, Machine>;
 
-/// Bytes that the log, the followers and the state machine share. No bytes are no allocation.
+/// Bytes that the log, the followers and the state machine share. An empty value allocates nothing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Proposal(Option<Arc<[u8]>>);
 
@@ -63,7 +63,7 @@ fn config(snapshots: bool) -> Config {
         max_payload_entries: 4_096,
         snapshot_policy: snapshot_every.map_or(SnapshotPolicy::Never, SnapshotPolicy::LogsSinceLast),
         max_in_snapshot_log_to_keep: ours.snapshot_keep_entries,
-        // A follower is never so far behind that a snapshot would be the shorter way.
+        // Never send a snapshot instead of entries.
         replication_lag_threshold: u64::MAX,
         ..Config::default()
     }

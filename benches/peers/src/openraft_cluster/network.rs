@@ -1,7 +1,7 @@
 //! The peer's network: a message to a node is a call of that node.
 //!
-//! Entries go a request at a time, the trait's default. Its other way, one stream of requests for `Raft::stream_append`,
-//! made half as many writes here: requests left sooner, with fewer entries each.
+//! Entries are sent one request at a time, which is the trait's default. A stream for `Raft::stream_append` gave half
+//! as many writes, because requests left sooner and had fewer entries.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -18,7 +18,7 @@ use openraft::{BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use super::{Node, Types};
 
-/// A place for every node, taken when it has started. A cheap handle.
+/// The nodes that have started. Clones share them.
 #[derive(Clone)]
 pub(super) struct Network(Arc<BTreeMap<u64, OnceLock<Node>>>);
 

@@ -4,7 +4,7 @@
 //! in a second, median and 99th percentile in microseconds, and processor time for a request in microseconds, of the servers
 //! and of this program.
 
-// A benchmark's clock is the wall's, and its clients are plain tasks.
+// Benchmarks use the real clock and plain tasks.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod wire;
@@ -154,7 +154,7 @@ async fn run(options: Options) -> Result<(), String> {
     Ok(())
 }
 
-// One thread is enough for more requests than three servers answer beside it, and leaves them the other core.
+// One thread can send more requests than the servers can answer, and leaves the other core to them.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     match run(Options::parse()).await {

@@ -1,7 +1,7 @@
 //! The two protocols: gRPC over HTTP/2 as etcd speaks it, and raft-kv's own over HTTP/1.1 or HTTP/2.
 //!
-//! Of gRPC and protobuf two requests are needed, whose bytes are soon written; both sides then go through the same HTTP
-//! library, and neither pays for a client that does more.
+//! The two gRPC requests are encoded by hand. So both systems are used through the same HTTP library, and the cost of
+//! their clients is equal.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::ValueEnum;
@@ -22,7 +22,7 @@ pub(crate) enum System {
     RaftKvHttp1,
 }
 
-/// What a client asks for. Reads are linearizable, as both do them unless told otherwise.
+/// A client's request. Reads are linearizable, which is the default of both systems.
 pub(crate) enum Request<'a> {
     Put { key: &'a str, value: &'a Bytes },
     Get { key: &'a str },
@@ -69,7 +69,7 @@ impl Request<'_> {
                 "Range"
             }
         };
-        // Before each message: that it is not compressed, and its length.
+        // The gRPC prefix: a flag for compression, and the length.
         let mut body = BytesMut::with_capacity(5 + message.len());
         body.put_u8(0);
         body.put_u32(message.len() as u32);
@@ -163,7 +163,7 @@ impl Connection {
     }
 }
 
-/// gRPC says after the body whether the call went well, or in the headers where there is no body.
+/// gRPC sends its status in the trailers, or in the headers if there is no body.
 async fn grpc_answer(answer: Response<Incoming>) -> Result<Bytes, String> {
     let (head, body) = answer.into_parts();
     let body = body.collect().await.map_err(|error| format!("no answer: {error}"))?;
