@@ -265,10 +265,10 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         })
     }
 
-    /// Asks the peer to take a snapshot, and waits until it has a place for one. A leader calls this before it opens the
-    /// snapshot, and then sends it with the returned function. The place is free again when that function is dropped or
-    /// has ended. `within` is the same as for [`snapshot`](RaftNetwork::snapshot); the wait for a place may take longer.
-    /// With the default, nobody is asked.
+    /// Asks the peer to take a snapshot, and waits until it has a place for one. A leader calls this before it opens
+    /// the snapshot, and then sends it with the returned function. The place is free again when that function is
+    /// dropped or has ended. `within` is the same as for [`snapshot`](RaftNetwork::snapshot); the wait for a place may
+    /// take longer. The default does not ask the peer.
     ///
     /// # Errors
     /// If the peer cannot be reached, or refuses every snapshot.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientSession, Entry, EntryPayload, LogIdOf, RaftTypeConfig, codec};
 
-/// A session expires when nothing was written in it for so long.
+/// A session expires after this time without a write.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// How many sessions there may be. If there are more, those expire that were used least recently.

@@ -1,4 +1,4 @@
-//! The log store's traits: submissions that return at once, completions that tell of durability.
+//! The traits of a log store. Submissions return at once, and completions report that they are durable.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 
 use crate::{EntryRange, LogIdOf, RaftTypeConfig, ReadError, SavedVoteOf, StorageError, StoredMembershipOf};
 
-/// The completion of one submission. Fire it with [`done`](IoFlushed::done) once the write is durable, or with what
-/// went wrong.
+/// The completion of one submission. Call [`done`](IoFlushed::done) when the write is durable, or has failed.
 ///
-/// Dropping it unfired reports an error: a write of which nobody will ever hear again.
+/// If it is dropped without a call of [`done`](Self::done), it reports an error, so that the core does not wait for
+/// ever.
 pub struct IoFlushed {
     callback: Option<Callback>,
 }
@@ -20,13 +20,12 @@ pub struct IoFlushed {
 type Callback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 impl IoFlushed {
-    /// A completion that calls `callback` once, from whatever thread the store fires it on. The callback must not
-    /// block.
+    /// A completion that calls `callback` once, on any thread of the store. The callback must not block.
     pub fn new(callback: impl FnOnce(Result<(), StorageError>) + Send + 'static) -> Self {
         Self { callback: Some(Box::new(callback)) }
     }
 
-    /// The write, and every earlier one of the same lane, is durable; or it failed.
+    /// Reports that the write and all earlier ones are durable, or that it has failed.
     pub fn done(mut self, result: Result<(), StorageError>) {
         if let Some(callback) = self.callback.take() {
             callback(result);
@@ -66,11 +65,11 @@ impl fmt::Debug for IoFlushed {
 /// What the store reported.
 ///
 /// # Cancellation
-/// Dropping the future withdraws nothing: the write was submitted when it was first polled.
+/// Dropping the future does not cancel the write: it was submitted at the first poll.
 pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError> {
     let (tell, told) = oneshot::channel();
     submit(IoFlushed::new(move |result| {
-        // Whoever waits may have given up.
+        // The caller may no longer wait.
         let _ = tell.send(result);
     }));
     told.await.unwrap_or_else(|_| {
@@ -81,7 +80,7 @@ pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError>
 /// What a log store holds when it is opened, readable without a scan of the log.
 #[derive(Clone, Debug)]
 pub struct LogState<C: RaftTypeConfig> {
-    /// The last vote saved, with what may have been promised under it, or the default. A store whose vote is damaged returns
+    /// The last saved vote with its longest promise, or the default. A store whose vote is damaged returns
     /// [`SavedVote::lost`](crate::engine::SavedVote::lost).
     pub vote: SavedVoteOf<C>,
     /// The last entry that was purged; the log begins after it.
@@ -94,8 +93,8 @@ pub struct LogState<C: RaftTypeConfig> {
     pub memberships: Vec<StoredMembershipOf<C>>,
     /// The last committed hint saved. May be behind, and is used only if the log holds exactly this entry.
     pub committed: Option<LogIdOf<C>>,
-    /// About what the entries of the log weigh together ([`EntryRange::weight`]), in bytes; 0 if the store cannot tell
-    /// without reading them. Steers when a snapshot is built and what a follower may hold back from being purged.
+    /// The approximate total [weight](EntryRange::weight) of the log's entries, in bytes; 0 if the store would have to
+    /// read them. It determines when a snapshot is built, and how much a follower may keep from being purged.
     pub log_bytes: u64,
 }
 
@@ -116,27 +115,25 @@ impl<C: RaftTypeConfig> Default for LogState<C> {
 /// Reads entries of the log, from any task, also while writes are under way.
 #[async_trait]
 pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The entries of `indexes` from its first index on, as many as weigh no more than `max_bytes`
-    /// ([`EntryRange::weight`]) but at least one. Every submission made before the call is visible to it.
+    /// Reads the first entries of `indexes`, up to a total [weight](EntryRange::weight) of `max_bytes`, but at least
+    /// one. The read sees every submission that was made before the call.
     ///
     /// # Errors
     /// [`ReadError::Compacted`] if the first index was purged. [`ReadError::Storage`] if an entry within `indexes` is
     /// missing or fails its checksum; a damaged entry is never returned and never skipped.
     ///
     /// # Cancellation
-    /// Dropping the future has no effect but to stop the read.
+    /// Dropping the future only stops the read.
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError>;
 }
 
 /// The durable log of one group: entries, vote and hints, written by one [`RaftCore`] only.
 ///
-/// Writes are *submissions*: they return at once and are carried out in the order in which they were made. A
-/// completion tells that its submission and all earlier ones are durable. After a crash the store opens in the state
-/// after some prefix of its submissions, not shorter than what its last completion promised. A failed submission fails
-/// all later ones until the store is opened anew.
+/// Writes are *submissions*: they return at once, and the store carries them out in order. A completion reports that
+/// its submission and all earlier ones are durable. After a crash, the store has a prefix of its submissions, which
+/// includes all completed ones. After a submission has failed, all later ones fail until the store is opened again.
 ///
-/// A store may complete several submissions by firing only the last one's completion late: firing one late is always
-/// right, firing one early never.
+/// A store may delay completions, to make several submissions durable together. It must never report one early.
 ///
 /// [`RaftCore`]: https://docs.rs/openraft-core
 #[async_trait]
@@ -144,13 +141,13 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// What the store holds. Called once, before any submission.
     ///
     /// # Errors
-    /// If the store cannot be read or holds what it never wrote.
+    /// If the store cannot be read, or is damaged.
     async fn log_state(&self) -> Result<LogState<C>, StorageError>;
 
     /// A reader of this log.
     fn reader(&self) -> Arc<dyn RaftLogReader<C>>;
 
-    /// Replaces the vote, and what may be promised under it: one record, which a crash keeps or loses whole.
+    /// Replaces the vote and its longest promise. After a crash, the store must have both or neither.
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed);
 
     /// Appends entries, which follow the last one without a gap.
@@ -163,7 +160,8 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// snapshot; then the log is empty and begins after it.
     fn purge(&self, upto: LogIdOf<C>, flushed: IoFlushed);
 
-    /// Notes what is committed. A hint: it is written with a later submission and no completion tells of it.
+    /// Saves the committed log id. This is only a hint: the store writes it with a later submission, and reports no
+    /// completion.
     fn save_committed(&self, committed: LogIdOf<C>);
 
     /// The last membership that the log has stated, also if its entry was purged. A node whose snapshot is lost asks these
@@ -183,8 +181,8 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Stores entries again of which the log's own copies are damaged. They are the same entries, and the log does not
-    /// change. Only a store that returns something in [`damaged`](Self::damaged) is called.
+    /// Replaces damaged copies of entries by intact ones. The log itself does not change. This is called only if
+    /// [`damaged`](Self::damaged) has returned something.
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
         let reason = "this store cannot replace damaged entries";
         flushed.done(Err(StorageError::message(format!("repairing {entries:?}"), reason)));

@@ -58,8 +58,7 @@ impl LogLane {
         }
     }
 
-    /// Counts the writes anew, from the last durable one on, as if there had been none before. Returns the old number
-    /// of that write.
+    /// Renumbers the writes, beginning at the last durable one. Returns the old number of that write.
     pub(crate) fn count_anew(&mut self) -> u64 {
         self.submitted -= self.flushed;
         std::mem::take(&mut self.flushed)

@@ -89,8 +89,8 @@ pub struct SavedVote<NID> {
 pub(crate) const LOST: Duration = Duration::MAX;
 
 impl<NID> SavedVote<NID> {
-    /// What a store returns that has lost its last vote: a later one than `known` may have been given. Nobody knows what was
-    /// promised, so the node keeps every promise for ever, and takes no part: see
+    /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node cannot
+    /// know what it has promised, so it takes no part in its cluster: see
     /// [`Misfit::LostVote`](crate::Misfit::LostVote).
     pub fn lost(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: LOST }

@@ -69,7 +69,7 @@ impl Disk for Directory {
         let mut file = private_file().create_new(true).open(&path)?;
         let filled = fill(&mut file, bytes).and_then(|()| sync_dir(&self.dir));
         if let Err(error) = filled {
-            // What is there takes room that may be needed. If this fails as well, the next start removes the file.
+            // Free the space of the incomplete file. If this fails too, the next start removes it.
             let _ = fs::remove_file(&path);
             return Err(error);
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use openraft_adapters::codec::CodecError;
 
-/// What a file should hold and does not.
+/// Data that is missing from a file, or damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is damaged at byte {at}: {what}")]
 pub struct Damage {

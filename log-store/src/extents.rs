@@ -1,9 +1,9 @@
-//! Where the entries of a group lie: for each segment that has some, their indexes and a few *points*.
+//! The location of a group's entries: for each segment that has some, their indexes and a few *points*.
 //!
-//! A point says at which position of the segment a record with a certain first index stands. Between two points, the
-//! records of the group follow each other without a gap and within [`POINT_DISTANCE`] bytes. So a reader begins at a point
-//! and walks. When a segment is full, its points are written to its end and forgotten, so that what stays in memory does
-//! not grow with the entries, but only with the number of segments.
+//! A point is the position of a record in the segment, with the index of its first entry. The group's further records
+//! follow within [`POINT_DISTANCE`] bytes, without a gap in their indexes. So a reader scans from the nearest point.
+//! When a segment is full, its points are written to its end and dropped from memory. So memory grows only with the
+//! number of segments.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::segment::Segment;
 
-/// A record gets a point of its own if it begins so many bytes or more after the last point.
+/// A record gets a point if it begins at least this many bytes after the last one.
 pub(crate) const POINT_DISTANCE: u64 = 16 << 10;
-/// So many points of a group stay in memory. More are written to the end of their segment.
+/// How many points of an extent may stay in memory. If there are more, they are written to the end of their segment.
 const POINTS_KEPT: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ pub(crate) struct Written<'a> {
 #[derive(Default)]
 pub(crate) struct Extents {
     parts: VecDeque<Extent>,
-    /// Entries were truncated. Their records still stand in the segment, so the next record needs a point of its own.
+    /// Entries were truncated. Their records are still in the segment, so the next record needs a point of its own.
     cut: bool,
 }
 
@@ -157,7 +157,7 @@ impl Extents {
             .and_then(|before| self.parts.get_mut(before))
             .filter(|part| part.holds(written))
         {
-            // The records of others may stand between the two.
+            // Other records may be between the two.
             Some(before) => before.extend(written, true),
             None => {
                 self.parts.insert(at, Extent::new(written));

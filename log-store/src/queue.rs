@@ -24,7 +24,7 @@ struct State<C: RaftTypeConfig> {
     /// How many writes were queued, not counting committed log ids, and how many of them readers see.
     queued: u64,
     shown: u64,
-    /// Readers that wait until so many writes are shown.
+    /// Waiting readers, each with the number of writes that it must see.
     waiting: Vec<(u64, oneshot::Sender<()>)>,
     /// The writer sleeps, and the next write must wake it.
     sleeps: bool,

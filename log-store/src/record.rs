@@ -9,8 +9,8 @@
 //! | 16..24 | first index |
 //! | 24..32 | group |
 //!
-//! All numbers are little-endian. Because the checksum begins with the place, a record that an earlier use of the file
-//! left behind is never taken for one of the present use.
+//! All numbers are little-endian. The checksum includes the segment and the position. So a record from an earlier use
+//! of the file is never mistaken for a new one.
 
 pub(crate) const HEAD: usize = 32;
 
@@ -71,7 +71,7 @@ pub(crate) struct Head {
     pub(crate) group: u64,
 }
 
-/// The segment in which a record lies, as its checksum counts it.
+/// Identifies a record's segment in its checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seed {
     pub(crate) number: u64,
@@ -79,7 +79,7 @@ pub(crate) struct Seed {
 }
 
 impl Head {
-    /// The head as it stands before `body` at the position `at`.
+    /// Encodes the head, with the checksum for `body` at the position `at`.
     pub(crate) fn seal<'a>(
         &self,
         seed: Seed,

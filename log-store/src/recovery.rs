@@ -219,7 +219,7 @@ impl<C: RaftTypeConfig> Replay<'_, C> {
     }
 }
 
-/// Stands for a segment that no file holds any more. This is usual if a later record purges its entries.
+/// A placeholder for a segment whose file is gone or recycled. This is normal if a later record purges its entries.
 fn missing(number: u64) -> Segment {
     struct NoFile;
     impl SegmentFile for NoFile {

@@ -39,7 +39,7 @@ fn is_outline(rest: &[u8], ordinal: u32, before: usize) -> bool {
     })
 }
 
-/// A record, and where it stands.
+/// A record and its position.
 pub(crate) struct Found<'a> {
     pub(crate) at: u64,
     pub(crate) head: Head,

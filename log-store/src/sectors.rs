@@ -101,7 +101,7 @@ pub(crate) fn ordinals(
 /// What is about to be written to a file, from a block's beginning on.
 pub(crate) struct Buffer {
     tag: u32,
-    /// As it will stand in the file, stamps included.
+    /// The bytes for the file, stamps included.
     bytes: Vec<u8>,
     /// Where `bytes` begins in the file: at a multiple of a block.
     base: u64,
@@ -126,7 +126,7 @@ impl Buffer {
         Self { tag, bytes: Vec::new(), base: 0, at: 0, written: 0 }
     }
 
-    /// Where the next payload byte will lie.
+    /// The position of the next payload byte.
     pub(crate) fn at(&self) -> u64 {
         self.at
     }

@@ -88,7 +88,7 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
         let thread = locked(&self.thread).take();
         // A completion, which runs on the writer's thread, may drop the last handle.
         if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
-            // The writer has reported a panic to whoever waited.
+            // If the writer has panicked, it has reported that to its callers.
             let _ = thread.join();
         }
     }

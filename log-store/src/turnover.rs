@@ -30,7 +30,8 @@ use crate::writer::{Moved, Writer, failed};
 
 /// The smallest segment.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Entries are copied out of a segment if they take less than this part of it. So a copied byte frees at least so many.
+/// Live entries are copied out of a segment if its size is more than this many times theirs. So each copied byte frees
+/// at least this many.
 const SPARSE: u64 = 16;
 /// How many times the room of the live entries the log may take before entries are copied.
 const ROOM: u64 = 4;
@@ -186,7 +187,7 @@ impl<C: RaftTypeConfig> Writer<C> {
             for part in parts.iter().filter(|part| chosen.contains(&part.segment.seed.number)) {
                 match copy(group, part) {
                     Ok(copied) => moved.extend(copied.into_iter().map(|draft| (group.clone(), draft))),
-                    // The segment stays. Whoever reads these entries is told.
+                    // Keep the segment. Readers of these entries get the error.
                     Err(error) => tracing::error!(group = group.id, %error, "an old segment cannot be freed"),
                 }
             }

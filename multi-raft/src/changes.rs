@@ -14,8 +14,8 @@ pub(crate) struct Changes(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     state: Mutex<State>,
-    /// Wakes whoever waits, in the order in which they came. Tokio's `watch` would take a random order, and a simulation could not
-    /// repeat itself.
+    /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation could not be
+    /// repeated.
     changed: Notify,
 }
 
@@ -93,7 +93,7 @@ impl Changes {
 
     async fn wait_until(&self, reached: impl Fn(&State) -> bool) {
         loop {
-            // It notices whatever changes from here on.
+            // Register before the check, so that no change is missed.
             let changed = self.0.changed.notified();
             if reached(&self.state()) {
                 return;

@@ -19,11 +19,11 @@ use openraft_engine::{ClusterId, Replica, Timestamp};
 use crate::multi::{Inner, for_each};
 use crate::replica::{Running, Standing};
 
-/// So long after it was sent, a request to join may still arrive.
+/// How late a request to join may arrive.
 const LATE_BY: Duration = Duration::from_secs(30);
 /// After this time, the node does not try to reach the group any more.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
-/// So many replicas without a leader ask at the same time.
+/// How many replicas without a leader ask at the same time.
 const ASK_AT_ONCE: usize = 64;
 /// How long a member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -11,8 +11,8 @@ use openraft_engine::Timestamp;
 
 use crate::multi::{Inner, MultiRaft, for_each};
 
-/// So long a leader stays before its node hands over by itself. So a node that fails again and again does not take its groups along
-/// each time.
+/// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from getting
+/// its groups back each time.
 const STAYS: Duration = Duration::from_secs(300);
 
 /// The voter that should lead a group. If all groups have the same voters and consecutive numbers, each voter leads the same number

@@ -141,7 +141,7 @@ pub struct GroupReplica<C: RaftTypeConfig> {
     pub raft: Raft<C>,
     /// The random id of the group. `None` until the group has admitted the replica.
     pub group_id: Option<ClusterId>,
-    /// How the replica stands to its group, and every change of it.
+    /// Whether the replica is joining, a member, or refused. The channel reports every change.
     pub standing: watch::Receiver<Standing>,
     /// While the replica arrives: what it waits for, as a text for an operator.
     pub waiting: watch::Receiver<String>,
@@ -576,7 +576,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             loop {
                 let admitted = running.admitted();
                 match inner.ask_leader(&running, GroupQuestion::Leave).await {
-                    // Nobody whom it has asked to be admitted can have done so.
+                    // None of the nodes that it has asked can have admitted it.
                     Err(GroupError::NoReplica { .. }) if running.identity.record().group_id.is_none() => {}
                     asked => asked?,
                 }
@@ -621,7 +621,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.inner.lock().running.get(&group).map(|running| running.raft.clone())
     }
 
-    /// This node's replica of a group, and how it stands to the group.
+    /// This node's replica of a group, with its [`Standing`].
     pub fn replica(&self, group: u64) -> Option<GroupReplica<C>> {
         self.inner.lock().running.get(&group).map(|running| GroupReplica::of(running))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each group, the nodes that have a replica. The first one is to lead.
+/// For each group, the nodes that have a replica. The first one should lead.
 pub type Placement<NID> = BTreeMap<u64, Vec<NID>>;
 
 /// Distributes the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every node, if there are

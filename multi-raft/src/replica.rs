@@ -16,14 +16,14 @@ use crate::identity::GroupIdentity;
 use crate::multi::Inner;
 use crate::requests::{Asked, Asker};
 
-/// How a replica stands to its group.
+/// Whether a replica is joining its group, is a member, or was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It asks to be admitted, or waits for the log.
     Arriving,
     /// It is a member.
     Member,
-    /// The group refuses it for good, for this reason. It asks no more.
+    /// The group has refused it permanently, for this reason. It no longer asks.
     Excluded(String),
 }
 

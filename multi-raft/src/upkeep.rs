@@ -21,17 +21,17 @@ use crate::watch::Watched;
 
 /// How often the node looks for replicas that were removed.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// After so many intervals, it tells others of destroyed groups again, and looks for groups of an earlier version than the cluster.
+/// How often it tells others of destroyed groups again, and raises the version of groups, in intervals.
 const TELL_EVERY: u64 = 5;
-/// After so many intervals, it looks for groups that another node should lead.
+/// How often it looks for groups that another node should lead, in intervals.
 const SPREAD_EVERY: u64 = 10;
 /// How long a node may take to note that a group was destroyed.
 const TOLD_WITHIN: Duration = Duration::from_secs(2);
-/// The version of so many groups is raised at the same time, and how long this may take.
+/// How many groups raise their version at the same time, and the time limit for each.
 const RAISED_AT_ONCE: usize = 64;
 const RAISED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A round of upkeep. A shutdown waits until it is dropped, and so uses the store no more.
+/// A round of upkeep. A shutdown waits until it is dropped, so that nothing uses the store afterwards.
 pub(crate) struct Round<C: RaftTypeConfig> {
     pub(crate) inner: Arc<Inner<C>>,
     _change: Change,
@@ -98,7 +98,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                     tracing::info!(group, "this replica was removed from its group, and its data is removed");
                     return inner.remove(&running, GroupStage::Removed).await;
                 }
-                // Until it stopped, a leader may have spoken to it again, and it may have acknowledged entries since.
+                // Before it stopped, a leader may have admitted it again, and it may have acknowledged entries since.
                 drop(running);
                 inner.start_again(group, record).await
             };

@@ -14,12 +14,12 @@ use crate::survey::Neighbour;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A node is taken for failed when it has not answered so often in a row.
+/// After this many unanswered questions in a row, a node counts as failed.
 const MISSES: u32 = 2;
 /// How many groups a question names, and how many leaders its answer wakes. The next question is for the next ones.
 const NAMED: usize = 1_000;
-/// So many replicas are told at once that their leader may have failed, with a pause before the next ones. So they do not all
-/// campaign at the same time.
+/// How many replicas are told at once that their leader may have failed, and the pause before the next ones. So they do
+/// not all campaign at the same time.
 const TOLD_AT_ONCE: usize = 64;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The same pause for leaders that are woken because a follower is back, which is less work than an election.

@@ -14,7 +14,8 @@ use crate::wire::Lane;
 
 /// A [`Distribution`] has this many buckets. The last one begins at 2^30: in microseconds, that is 18 minutes.
 const BUCKETS: usize = 32;
-/// For so many reasons of a peer, refusals are counted apart. Each reason is a text that the peer chooses.
+/// For how many different reasons a peer's refusals are counted separately. The peer chooses their text, so there must
+/// be a limit.
 const REASONS_MAX: usize = 16;
 
 /// What this node sends to its peers. Clones are handles to the same counters, which begin at 0 when the network is created.

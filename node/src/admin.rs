@@ -32,17 +32,17 @@ pub enum AdminErrorCode {
     UnknownRoute,
     /// The path does not take this method.
     MethodNotAllowed,
-    /// The request has not the token of the node. Nothing was done.
+    /// The request lacks the node's token. Nothing was done.
     Unauthorized,
     /// Path or query string are not understood.
     BadQuery,
-    /// Certainly nothing was begun within the time there is. It may be asked for again.
+    /// The time limit was over before anything was done. It is safe to try again.
     NotProposed,
-    /// It may or may not have happened, or may yet happen. It may be asked for again.
+    /// The request may or may not take effect, now or later. It may be repeated.
     OutcomeUnknown,
-    /// The members are not changed as was asked.
+    /// The membership change was refused.
     ChangeRefused,
-    /// Leadership was not handed over; the leader leads on.
+    /// The transfer has failed, and the leader stays.
     TransferFailed,
     /// The node has failed or is stopping.
     Stopped,
@@ -72,7 +72,7 @@ pub struct AdminError {
     pub leader: Option<String>,
 }
 
-/// The answer when the members are as was asked.
+/// The answer to a successful membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersAnswer {
     /// The index of the log entry that states them; `null` if there was nothing to change.
@@ -100,11 +100,11 @@ pub struct SnapshotAnswer {
     pub node: u64,
     /// Whether one is being made now.
     pub ordered: bool,
-    /// What the node says of it, in a sentence.
+    /// A description of the result.
     pub message: String,
     /// The last entry applied.
     pub applied_index: Option<u64>,
-    /// The last entry that the snapshot covers which the node has already.
+    /// The last entry in the node's present snapshot.
     pub snapshot_index: Option<u64>,
 }
 
@@ -142,7 +142,7 @@ impl IntoResponse for AdminError {
     }
 }
 
-/// The node that answers; it does not live on only because its routes do.
+/// A weak reference to the node, so that its routes do not keep it alive.
 struct Held<C: NodeTypeConfig>(Weak<Inner<C>>);
 
 impl<C: NodeTypeConfig> Clone for Held<C> {
@@ -159,9 +159,9 @@ impl<C: NodeTypeConfig> Held<C> {
 }
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The node serves them
-    /// under `/node/v1` by itself; this is for whoever wants them somewhere else as well. They have no fallbacks, and do not
-    /// keep the node alive.
+    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The node serves
+    /// them under `/node/v1`. Use this to serve them under another path too. They have no fallbacks, and do not keep
+    /// the node alive.
     pub fn admin_routes(&self) -> Router {
         Router::new()
             .route("/status", get(status::<C>))
@@ -181,7 +181,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             .with_state(Held(self.downgrade()))
     }
 
-    /// What a change of the members or of the leader came to, in the words of the admin routes.
+    /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
     fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
         let within = Duration::from_millis(self.config().write_timeout_ms).as_secs_f64();
         let (code, message) = match error {
@@ -198,14 +198,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             ),
             WriteError::NoMember { reason } => (AdminErrorCode::NotReady, reason),
             WriteError::Stopped(fatal) => (AdminErrorCode::Stopped, fatal.to_string()),
-            // The others concern client sessions, and no change of the members or of the leader is in one.
+            // The other errors concern client sessions, which admin requests do not use.
             error => (refused, error.to_string()),
         };
         AdminError { code, message, leader: self.leader_elsewhere() }
     }
 }
 
-/// What answers under the node's own prefix where there is no such route.
+/// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no {method} {}; there are GET ui, status, cluster, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
@@ -215,7 +215,7 @@ pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()
 }
 
-/// What answers where there is such a route, but not for this method.
+/// The answer if a route exists, but not for this method.
 pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let message = format!(
         "{} does not take {method}; members take PUT and DELETE, a promotion, a transfer, a raised version and a snapshot POST, all else GET",
@@ -238,7 +238,7 @@ async fn groups<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<V
     Ok(Json(held.node()?.group_list()))
 }
 
-/// What all nodes say of themselves.
+/// The status of every node.
 async fn cluster<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<Vec<FoundNode>>, AdminError> {
     Ok(Json(held.node()?.cluster_status().await))
 }
@@ -320,7 +320,7 @@ pub(crate) fn new_node(uri: &Uri) -> Result<NewNode<BasicNode>, AdminError> {
     Ok(NewNode { store_id: StoreId(store_id), node: BasicNode::new(query.address), promote: !query.learner })
 }
 
-/// Adds a node that is in this cluster's name on that store, or gives a member another address.
+/// Adds a node with the given store, or changes the address of a member.
 async fn add<C: NodeTypeConfig>(
     State(held): State<Held<C>>,
     id: Id,
@@ -389,7 +389,7 @@ struct ToQuery<T> {
     to: Option<T>,
 }
 
-/// What a query names by `?to=`, if it names anything; `what` that is stands in the error.
+/// The value of `?to=`, if there is one. `what` describes it in the error.
 fn to<T: DeserializeOwned>(uri: &Uri, what: &str) -> Result<Option<T>, AdminError> {
     Query::try_from_uri(uri).map(|Query(ToQuery { to })| to).map_err(|_| {
         let query = uri.query().unwrap_or_default();
@@ -398,7 +398,7 @@ fn to<T: DeserializeOwned>(uri: &Uri, what: &str) -> Result<Option<T>, AdminErro
     })
 }
 
-/// Who is to lead by the query of a transfer, if it names one.
+/// The target of a transfer, if the query names one.
 pub(crate) fn transfer_target(uri: &Uri) -> Result<Option<u64>, AdminError> {
     to(uri, "ID")
 }
@@ -472,7 +472,7 @@ async fn backup<C: NodeTypeConfig>(State(held): State<Held<C>>, uri: Uri) -> Res
     }
 }
 
-/// A snapshot of the node that is asked and of no other. Answers when it is ordered; the status shows when it is done.
+/// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.
 async fn snapshot<C: NodeTypeConfig>(
     State(held): State<Held<C>>,
 ) -> Result<Json<SnapshotAnswer>, AdminError> {

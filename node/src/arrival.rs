@@ -26,7 +26,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that has moved waits before it tells its new address again.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
 
-/// What an empty directory is to become part of.
+/// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival<C: NodeTypeConfig> {
     /// Of a cluster that it forms with the others of its list.
     Forming,
@@ -103,7 +103,7 @@ impl Waiting {
 }
 
 impl<C: NodeTypeConfig> Surroundings<C> {
-    /// How the node stands before [`arrive`](Self::arrive) begins.
+    /// The node's standing before [`arrive`](Self::arrive) begins.
     pub(crate) fn standing(&self) -> Standing {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
     }

@@ -33,7 +33,7 @@ use {
 
 /// The first line of every backup of this format.
 const FIRST_LINE: &str = "openraft backup 1\n";
-/// What stands between the content and its checksum.
+/// The separator between the content and its checksum.
 const CHECKSUM: &str = "\nsha256 ";
 /// The checksum's line, with the end of the content's last one.
 const CHECKSUM_BYTES: usize = CHECKSUM.len() + 64 + 1;
@@ -113,7 +113,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// [`Backup`] reads and restores what these bytes are when they are written to a file.
     ///
     /// # Errors
-    /// See [`BackupError`]. A piece that is an error ends the backup: what was written is a part then, and refused as one.
+    /// See [`BackupError`]. If the stream returns an error, the backup is incomplete, and a restore refuses it.
     pub async fn backup(
         &self,
         consistency: Consistency,

@@ -1,4 +1,4 @@
-//! `NodeBuilder`: what a node is told. `start` makes it run.
+//! `NodeBuilder`: the settings of a node. The module `start` starts it.
 
 mod start;
 
@@ -24,10 +24,10 @@ use crate::parts::NodeNetwork;
 use crate::status::{Details, DiskCounters};
 use crate::{App, Node, NodeTypeConfig, NodeTypes, RaftNode, StartError, Token};
 
-/// What the application has against a node that asks to join, by id and address.
+/// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;
 
-/// What the application serves, once there is a node.
+/// Creates the application's routes when the node has started.
 #[cfg(feature = "routes")]
 type Routes<C> = Box<dyn FnOnce(&RaftNode<C>) -> Router + Send>;
 
@@ -66,7 +66,7 @@ pub struct OfApp<A: App> {
     place: Place<A>,
 }
 
-/// Where an application's node keeps what must not be lost.
+/// Where an application's node stores its data.
 enum Place<A: App> {
     #[cfg(feature = "sled")]
     Directory {
@@ -144,7 +144,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// With [`join`](Self::join): the node stays a learner, which receives the log and counts for nothing.
+    /// With [`join`](Self::join): the node stays a learner. It receives the log, and has no vote.
     pub fn learner(mut self) -> Self {
         self.promote = false;
         self
@@ -156,8 +156,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Listens on what is bound already, as by a test on port 0 or by a supervisor, instead of binding an address. Where
-    /// the others find the node is said as without it; for a node that joins, by default where this listens.
+    /// Uses a listener that is bound already, for example by a test on port 0 or by a supervisor. The address for other
+    /// nodes is set as usual. For a node that joins, it defaults to the listener's address.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.listener = Some(listener);
         self
@@ -176,15 +176,15 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Reaches peers by this network instead of HTTP/2. What arrives is handed by its server to [`RaftNode::raft`],
-    /// [`RaftNode::formation_server`] and [`RaftNode::join_server`]. Orders that go to the leader, and the admin routes,
-    /// travel by HTTP as before, to the address of the node.
+    /// Uses this network for messages to peers, instead of HTTP/2. Its server must pass incoming messages to
+    /// [`RaftNode::raft`], [`RaftNode::formation_server`] and [`RaftNode::join_server`]. Orders for the leader and the
+    /// admin routes still use HTTP, at the node's address.
     pub fn network(mut self, network: impl NodeNetwork<C>) -> Self {
         self.network = Some(Arc::new(network));
         self
     }
 
-    /// Changes times and sizes of the network over HTTP/2 and of the server.
+    /// Changes the timeouts and limits of the network over HTTP/2, and of the server.
     pub fn http(mut self, change: impl FnOnce(&mut HttpOptions, &mut ServerLimits)) -> Self {
         change(&mut self.options, &mut self.limits);
         self
@@ -198,7 +198,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Sets who finds the socket addresses of the other nodes. By default, this is the name service of the system.
+    /// Sets the resolver for the addresses of other nodes. By default, this is the name service of the system.
     pub fn resolver(mut self, resolver: impl Resolver) -> Self {
         self.resolver = Some(Arc::new(resolver));
         self
@@ -227,7 +227,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Takes clock and tasks from here instead of tokio. Sockets remain tokio's.
+    /// Uses this clock and spawns tasks here, instead of on tokio. Sockets still use tokio.
     pub fn env(mut self, env: Env) -> Self {
         self.env = Some(env);
         self
@@ -268,15 +268,15 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// The cluster's name: nodes of different names refuse one another. Default "openraft". A node on an author's own
-    /// store has the name that its identity says.
+    /// The cluster's name. Nodes with different names refuse each other. Default "openraft". With your own store, the
+    /// name in its identity is used.
     #[cfg(feature = "sled")]
     pub fn name(self, name: impl Into<String>) -> Self {
         let name = name.into();
         self.sled(|options| options.cluster_name = name)
     }
 
-    /// Changes how the directory is opened, as the size of its cache; without effect on an author's own store.
+    /// Changes the options of the directory, such as the size of its cache. Has no effect with your own store.
     #[cfg(feature = "sled")]
     pub fn sled(mut self, change: impl FnOnce(&mut SledOptions<u64>)) -> Self {
         if let Place::Directory { options, .. } = &mut self.machine.place {
@@ -285,10 +285,9 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Admits to the cluster only whom `condition` admits, given the state as far as this node has applied it, and id and
-    /// address of the node that asks. An error is the reason, told to that node, which waits and asks again: what
-    /// speaks against it may pass. Without a condition whoever asks is admitted. Give every node the same one. Commands
-    /// wait while it decides.
+    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the id and
+    /// address of the node that asks. If it returns an error, that node is told the reason, and asks again later. By
+    /// default, every node is admitted. Give all nodes the same condition. No command is applied while it runs.
     pub fn admit_if(
         self,
         condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -297,8 +296,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self.condition(move |id, address| condition(&state.read(), id, address))
     }
 
-    /// The application's own HTTP routes, served on the node's port. They are given the node, and hold it: it ends only by
-    /// [`Node::shutdown`] then. Paths that begin with `/raft/` and `/node/` are the node's.
+    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
+    /// you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
@@ -319,7 +318,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// What the application adds to [`NodeStatus`](crate::NodeStatus), as field and value. Commands wait meanwhile.
+    /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while the function
+    /// runs.
     pub fn status_details(
         mut self,
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,
@@ -329,8 +329,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Starts the node. On return it answers peers and clients; the cluster forms, and a leader is elected, as the other
-    /// nodes come: [`Node::ready`] waits for that, writes and reads wait by themselves.
+    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a leader when the
+    /// other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
     ///
     /// # Errors
     /// See [`StartError`]. Nothing is left running.
@@ -367,8 +367,8 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self
     }
 
-    /// Admits to the cluster only whom `condition` admits, given id and address of the node that asks. An error is the
-    /// reason, told to that node, which waits and asks again. Must not block.
+    /// Admits a node to the cluster only if `condition` allows it. It gets the id and the address of the node that
+    /// asks. If it returns an error, that node is told the reason, and asks again later. Must not block.
     pub fn admit_if(
         self,
         condition: impl Fn(u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -376,8 +376,8 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self.condition(condition)
     }
 
-    /// The application's own HTTP routes, served on the node's port. They are given the node, and hold it: it ends only by
-    /// [`RaftNode::shutdown`] then. Paths that begin with `/raft/` and `/node/` are the node's.
+    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
+    /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
         self.routes = Some(Box::new(|node| routes(node.clone())));
@@ -393,8 +393,8 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self
     }
 
-    /// Starts the node. On return it answers peers and clients; the cluster forms, and a leader is elected, as the other
-    /// nodes come: [`RaftNode::ready`] waits for that, writes and reads wait by themselves.
+    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a leader when the
+    /// other nodes have started. Writes and reads wait for that, and so does [`RaftNode::ready`].
     ///
     /// # Errors
     /// See [`StartError`]. Nothing is left running.
@@ -421,7 +421,7 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
     let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
     let store = store.map_err(|error| unusable(error.to_string()))?;
-    // The directory may be opened again as soon as the node has been shut down, whoever still has a handle.
+    // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the node remain.
     let weak = Arc::downgrade(&store);
     let disk = move || -> Option<crate::DiskStatus> {
         let store = weak.upgrade()?;

@@ -1,5 +1,4 @@
-//! What the builder was told, looked over before anything is opened: lists and addresses that cannot work are refused in
-//! words that say what to change.
+//! Validates the builder's settings before anything is opened. Each error says what to change.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,14 +11,14 @@ use crate::StartError;
 /// Whether the caller runs on tokio.
 ///
 /// # Panics
-/// With tokio's own words, if that has no timers; without sockets the first of those panics alike.
+/// With tokio's own message, if the runtime has no timers. Without I/O, the first socket panics in the same way.
 ///
 /// # Errors
 /// If it does not.
 pub(crate) fn runtime() -> Result<(), StartError> {
     match tokio::runtime::Handle::try_current() {
         Ok(_) => {
-            // Here, and not in a task whose panic the caller would never see.
+            // Panic here if timers are off, and not later in a task that the caller does not see.
             drop(tokio::time::sleep(Duration::ZERO));
             Ok(())
         }
@@ -37,7 +36,7 @@ pub(crate) fn is_exact_in_json(id: u64) -> bool {
     id <= 1 << f64::MANTISSA_DIGITS
 }
 
-/// The list given to `cluster()`, if it can be one: at least as every node of it must read it.
+/// Validates the list given to `cluster()`.
 ///
 /// # Errors
 /// If an id or an address occurs twice, node `me` is missing, or an address is none that the others can connect to.
@@ -69,7 +68,8 @@ pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64
     Ok(list)
 }
 
-/// What of the builder's list or of `join()` has no effect, because the directory belongs to a cluster with these members.
+/// Describes the settings of `cluster()` or `join()` that are ignored, because the directory already belongs to a
+/// cluster with these members.
 pub(crate) fn unused(
     list: &BTreeMap<u64, BasicNode>,
     join: &[BasicNode],
@@ -98,7 +98,7 @@ pub(crate) fn unused(
     })
 }
 
-/// The members given to `join()`, of which none may be the node itself, which the others find at `own`.
+/// Validates the addresses given to `join()`. None may be `own`, the address of this node.
 ///
 /// # Errors
 /// If they include it, or one is no address.
@@ -115,7 +115,7 @@ pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError
     Ok(())
 }
 
-/// Whether `address`, that of `whom`, is one to which others can connect.
+/// Checks that other nodes can connect to `address`. `whom` names its owner in the error.
 ///
 /// # Errors
 /// If it is not.

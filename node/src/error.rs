@@ -1,4 +1,4 @@
-//! What goes wrong, for whoever starts a node, writes or reads.
+//! The errors of starting a node, of writes and of reads.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -6,15 +6,15 @@ use std::path::PathBuf;
 
 use openraft_core::{Fatal, InvalidConfig};
 
-/// Why a node did not start. Nothing is left running. Its debug form is its sentence, because that is what an error that
-/// `main` returns is shown by.
+/// Why a node did not start. Nothing is left running. `Debug` prints the same text as `Display`, because an error that
+/// `main` returns is printed with `Debug`.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The configuration cannot work.
     #[error("the configuration cannot work: {0}")]
     Config(#[from] InvalidConfig),
-    /// The builder was not told enough, or contradicts itself.
+    /// A setting of the builder is missing, or contradicts another.
     #[error("{0}")]
     Incomplete(String),
     /// The directory cannot be used.
@@ -33,7 +33,7 @@ pub enum StartError {
         /// The cause.
         source: std::io::Error,
     },
-    /// What the directory holds does not make a running node.
+    /// The node cannot be started with the data in its directory.
     #[error("node {id} cannot start: {reason}")]
     Node {
         /// Which.
@@ -44,7 +44,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// The sentence, for errors of other types that give it as their reason.
+    /// The message, for errors of other types that contain it.
     #[cfg(feature = "sled")]
     pub(crate) fn into_reason(self) -> String {
         match self {
@@ -75,8 +75,9 @@ fn listen_remedy(error: &std::io::Error) -> &'static str {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadyError {
-    /// It is in no cluster and will not come into one by itself: it was removed, its [`join`](crate::NodeBuilder::join) was
-    /// refused, or its directory belongs to another cluster. It runs on; end it, act, and start it again.
+    /// The node is in no cluster, and cannot change that by itself: it was removed, its
+    /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. It keeps running.
+    /// Stop it, remove the cause, and start it again.
     #[error("this node is no member of its cluster: {reason}")]
     NoMember {
         /// Why, and what to do.

@@ -17,7 +17,7 @@ use crate::pipe::CHUNK_BYTES;
 /// How many entries are read at once, and how many bytes of them.
 const READ_ENTRIES: u64 = 1 << 16;
 const READ_BYTES: u64 = 1 << 20;
-/// So many damaged parts of a group are described. The others are only counted.
+/// How many damaged parts of a group are described. The others are only counted.
 const DESCRIBED: usize = 20;
 
 /// What the directory of a node holds. The node must not run.

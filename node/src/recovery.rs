@@ -1,4 +1,4 @@
-//! Recovery when a majority is lost for good: a surviving directory is looked at and made into a cluster of its own.
+//! Recovery after a majority is permanently lost: inspects a surviving directory, and makes a new cluster from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub struct Survivor {
     pub id: u64,
     /// The name of its cluster.
     pub cluster: String,
-    /// The last entry of its log, or of its snapshot if that reaches further. Of several surviving directories, the one with
-    /// the greatest is to be recovered.
+    /// The last entry of its log, or of its snapshot if that reaches further. If several directories have survived,
+    /// recover the one with the greatest.
     pub last_log_id: Option<LogId<u64>>,
     /// The last entry that it knew to be committed. It may be behind.
     pub committed: Option<LogId<u64>>,
@@ -78,7 +78,7 @@ pub enum RecoveryError {
         /// Who answers, and where.
         answering: Vec<String>,
     },
-    /// The address that the node is to have cannot be one.
+    /// The new address of the node is not valid.
     #[error("{reason}")]
     Address {
         /// Why, and what to give.
@@ -145,8 +145,8 @@ impl Survivor {
 
     /// Makes this node the only member of a new cluster that has the log and the snapshot of the old one.
     ///
-    /// What is lost: writes that the old cluster acknowledged and this node had not received. What may appear: writes that
-    /// were under way, because the whole log counts as committed from now on.
+    /// Writes that the old cluster acknowledged are lost if this node had not received them. Writes that were under way
+    /// may take effect, because the whole log counts as committed from now on.
     ///
     /// The new cluster has ids of its own, so that its nodes and those of the old one refuse each other. The old ones could
     /// still serve clients among themselves. Switch them off and delete their directories first; here they are only asked

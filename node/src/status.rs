@@ -1,4 +1,4 @@
-//! What a node says of itself: its status, and in words why it cannot serve.
+//! The status of a node, and the reason if it cannot serve.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::{NodeTypeConfig, RaftNode};
 
 /// How many committed entries may wait to be applied on a node that calls itself ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
-/// How long a node that is asked whether it is ready may take to hear of the leader and to apply what is committed.
+/// The time limit of the readiness check, in which the node must reach the leader and apply the committed entries.
 const READY_WITHIN: Duration = Duration::from_secs(1);
 
 /// What an application adds to its node's status.
@@ -27,8 +27,7 @@ pub(crate) type Details = Arc<dyn Fn() -> Map<String, Value> + Send + Sync>;
 /// What a node has written to its disk, if its store tells.
 pub(crate) type DiskCounters = Arc<dyn Fn() -> Option<DiskStatus> + Send + Sync>;
 
-/// A node's own view of itself and its cluster. Every index says which of accepted, flushed, committed and applied it
-/// is; `None` is "before the first entry".
+/// A node's own view of itself and its cluster. An index is `None` if there is no such entry yet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// The node.
@@ -77,7 +76,7 @@ pub struct NodeStatus {
     pub cluster_id: Option<String>,
     /// The store that the node runs on.
     pub store_id: String,
-    /// The one budget of bytes.
+    /// The memory budget, in bytes.
     pub memory_budget_bytes: u64,
     /// How much of it is held.
     pub memory_held_bytes: u64,
@@ -205,12 +204,13 @@ pub struct MemberStatus {
     /// The newest version of a cluster that it has shown to know; only the leader knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_version: Option<u16>,
-    /// The median time that it took to answer, at most doubled, in microseconds; only nodes that send it messages know.
+    /// Its median time to answer, in microseconds, rounded up by at most a factor of two. Only nodes that send it
+    /// messages know this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer_us: Option<u64>,
 }
 
-/// How long a node may take to say what it does.
+/// How long a member may take to send its status.
 const ASKED_WITHIN: Duration = Duration::from_secs(1);
 
 impl<C: NodeTypeConfig> RaftNode<C> {
@@ -329,7 +329,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
         let read = self.inner.raft.ensure_linearizable(ReadPolicy::Follower);
         match self.inner.env.timeout(READY_WITHIN, read).await {
-            // A node with too much to do serves: whoever asks it is told to wait.
+            // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(ReadIndexError::Overloaded)) => Ok(()),
             Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
             Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
@@ -339,7 +339,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
     }
 
-    /// Why the node is no member and will not become one by itself, if that is so: it can neither serve nor find who does.
+    /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor forward
+    /// requests.
     pub fn why_no_member(&self) -> Option<String> {
         if let Standing::Excluded(reason) = &*self.inner.standing.borrow() {
             return Some(reason.clone());
@@ -365,7 +366,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         })
     }
 
-    /// Why nobody is known to lead.
+    /// Why this node knows no leader.
     pub fn why_no_leader(&self) -> String {
         match &*self.inner.standing.borrow() {
             Standing::Arriving => self.inner.waiting.sentence(),
@@ -409,7 +410,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         })
     }
 
-    /// `reason`, and the members with which it does not go well: as a rule they are the cause.
+    /// Adds the unreachable members to `reason`, because they are usually the cause.
     pub(crate) fn with_the_missing(&self, reason: String) -> String {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow();
@@ -419,8 +420,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
     }
 
-    /// The members with which it does not go well, each with the reason if one is known: what the network made of its
-    /// last attempt, and whom the leader has not heard of.
+    /// The members that the network cannot reach or that do not answer the leader, each with the reason if it is known.
     fn missing(&self, metrics: &RaftMetrics<C>) -> Vec<String> {
         let troubles = self.inner.troubles.as_ref().map(Troubles::list).unwrap_or_default();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);

@@ -20,7 +20,7 @@ impl<A: App> RaftTypeConfig for NodeTypes<A> {
     type Node = BasicNode;
 }
 
-// A name has one value, whatever the application is.
+// Implemented by hand, because deriving would require the same traits of the application.
 impl<A> Clone for NodeTypes<A> {
     fn clone(&self) -> Self {
         *self

@@ -1,4 +1,4 @@
-//! Who answers at an address: asked before two nodes could take themselves for the same one.
+//! Finds out which node answers at an address, so that two processes do not run with the same node id.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub(crate) async fn whois(address: &str, dialer: &Dialer, token: Option<&Token>)
             let body = Limited::new(response.into_body(), MAX_STATUS_BYTES).collect().await.ok()?;
             Some(Found::Node(serde_json::from_slice(&body.to_bytes()).ok()?))
         };
-        // The connection does the work; it ends before the answer only without one.
+        // The connection must be polled for the request to proceed. If it ends first, there is no answer.
         tokio::pin!(answer);
         tokio::select! {
             biased;

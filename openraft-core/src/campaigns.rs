@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// Whoever waits for a ticket.
+/// A core that waits for a ticket.
 pub(crate) trait Candidate: Send + Sync {
     /// Gives it the ticket.
     ///
     /// # Errors
-    /// The ticket, if nobody is there any more.
+    /// The ticket, if the core has ended.
     fn invite(&self, ticket: Ticket) -> Result<(), Ticket>;
 }
 

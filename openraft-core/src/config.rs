@@ -104,11 +104,11 @@ pub struct Config {
     /// A change is published after this time at the latest. A new leader or membership is published at once.
     /// 0 means: after every turn. On a busy node in memory, that can cost up to a third of its writes per second.
     pub metrics_interval_ms: u64,
-    /// Whether an idle leader asks its followers to rest, and for how many milliseconds. While they rest, they do not campaign, and
-    /// the leader sends a heartbeat only after half of this time. So many idle groups cost next to nothing. But if the leader fails
-    /// meanwhile, the others notice it only when this time is over, unless somebody tells them
-    /// ([`Trigger::doubt_leader`](crate::Trigger::doubt_leader)). `openraft-multi` does. Default `None`: heartbeats are always sent
-    /// at the same interval. Must be more than `election_timeout_max_ms`.
+    /// Whether an idle leader asks its followers to rest, and for how many milliseconds. While they rest, they do not
+    /// campaign, and the leader sends a heartbeat only after half of this time. This makes idle groups cheap. But if
+    /// the leader fails meanwhile, the others notice it only when this time is over, unless you call
+    /// [`Trigger::doubt_leader`](crate::Trigger::doubt_leader), as `openraft-multi` does. Default `None`: heartbeats
+    /// are always sent at the same interval. Must be more than `election_timeout_max_ms`.
     pub rest_ms: Option<u64>,
     /// Limits and pauses of the replication to each follower.
     pub replication: ReplicationConfig,

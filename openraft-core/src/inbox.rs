@@ -264,7 +264,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     pub(crate) async fn event<T>(&self, mut seen: impl FnMut() -> Option<T>) -> Result<T, Closed> {
         loop {
             let mut event = pin!(self.events.notified());
-            // What happens from here on is not missed.
+            // Register before the check, so that no event is missed.
             event.as_mut().enable();
             // The core publishes its last metrics before it closes the inbox.
             let closed = self.lock().closed;

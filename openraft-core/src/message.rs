@@ -61,8 +61,8 @@ impl<C: RaftTypeConfig> Proposals<C> {
     }
 }
 
-/// A peer that waits for an answer. It keeps its place among the peers' messages until it is answered, also when it no
-/// longer waits: what the core holds for peers is thus bounded, however fast they give up and ask again.
+/// A peer's call that waits for its answer. It counts in the limit on peers' messages until it is answered, even if the
+/// peer has given up. So fast retries cannot make the core use more memory.
 pub(crate) struct PeerCall<T> {
     tx: oneshot::Sender<T>,
     _place: Place,
@@ -73,7 +73,7 @@ impl<T> PeerCall<T> {
         Self { tx, _place: place }
     }
 
-    /// The peer may have gone: that is its own business.
+    /// Sends the answer. It is dropped if the peer no longer waits.
     pub(crate) fn answer(self, reply: T) {
         let _ = self.tx.send(reply);
     }
@@ -117,7 +117,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     },
     /// A caller hands leadership over.
     TransferLeader { to: Option<C::NodeId>, tx: oneshot::Sender<Result<(), TransferRefused<C::NodeId>>> },
-    /// A caller wants something done now; whether there was anything to do.
+    /// A caller triggers an action. The answer says whether there was anything to do.
     Trigger { what: Triggered, tx: oneshot::Sender<bool> },
     /// A replication task has put a report into its outbox.
     UpdateReplicationMatched { target: C::NodeId, session: u64 },
@@ -145,7 +145,7 @@ pub(crate) enum Triggered {
     DoubtLeader,
 }
 
-/// What became of a read: the entry up to which the state machine has applied, or why not.
+/// The result of a read: the last applied entry, or an error.
 pub(crate) type ReadResult<C> = Result<LogIdOf<C>, ReadFailure<<C as RaftTypeConfig>::NodeId>>;
 
 /// Why a read was not served.

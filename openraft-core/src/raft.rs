@@ -268,9 +268,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Reserves `bytes` of the memory budget for a proposal that is still being received. So many large proposals that
-    /// arrive at once cannot use more memory than allowed. Drop the reservation just before the write, because the
-    /// write reserves its own.
+    /// Reserves `bytes` of the memory budget for a proposal that is still being received. This keeps large proposals
+    /// that arrive together from using more memory than allowed. Drop the reservation just before the write, because
+    /// the write reserves its own.
     ///
     /// # Errors
     /// [`WriteError::Overloaded`] if the budget has too little room now.

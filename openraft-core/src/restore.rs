@@ -17,8 +17,7 @@ use openraft_replication::ReplicationConfig;
 use crate::StartError;
 use crate::core::REPAIR_BYTES;
 
-/// How long a node waits after it has asked all members in vain. Each pause is twice as long as the one before, up to the
-/// longest.
+/// The pause after no member has sent a snapshot. It doubles each time, up to the longest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 

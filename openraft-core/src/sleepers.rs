@@ -17,7 +17,7 @@ use crate::Config;
 use crate::campaigns::Campaigns;
 use crate::heartbeat_limit::HeartbeatLimit;
 
-/// So many groups of a node campaign at the same time.
+/// How many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.

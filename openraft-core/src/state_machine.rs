@@ -529,7 +529,7 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
         let read = self.source.read_at(offset, max_bytes).await;
         if let Err(error) = &read {
             tracing::error!(%error, "the snapshot cannot be read: another one is built");
-            // After the core's end nobody needs one.
+            // Sending fails only if the core has ended.
             let _ = self.inbox.send(RaftMsg::BuildSnapshot { is_damaged: true });
         }
         read

@@ -20,7 +20,7 @@ use crate::store::draw_id;
 pub(crate) const WIND_UP_TRIES: u32 = 100;
 pub(crate) const WIND_UP_PAUSE: Duration = Duration::from_millis(10);
 
-/// Locks the directory for this process, and writes into the lock who it is, for whoever is refused.
+/// Locks the directory. Writes a description of this process into the lock file, for the error of any other process.
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     let path = dir.join(LOCK_FILE);
     let mut file = private_file()

@@ -220,7 +220,7 @@ impl Marker {
         let text = self.text();
         let write = || {
             let mut file = private_file().create(true).truncate(true).open(dir.join(NEW_FILE))?;
-            // Whoever could read the old marker can still do so. Some file systems have no modes to set.
+            // Keep the permissions of the old marker. This fails on file systems without permissions.
             if let Ok(old) = fs::metadata(dir.join(FILE)) {
                 let _ = file.set_permissions(old.permissions());
             }

@@ -168,7 +168,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let peers = shared.db().scan_prefix(format::peer_prefix()).keys();
         let peers =
             peers.collect::<Result<Vec<_>, _>>().map_err(|e| shared.read_failed("the recorded peers", e))?;
-        // What was promised to other directories concerned the old cluster.
+        // Remove the recorded stores of the old cluster's nodes.
         let mut writes: Vec<_> = peers.into_iter().map(|key| (key.to_vec(), None)).collect();
         writes.push((format::IDENTITY.to_vec(), Some(format::seal_value(format::IDENTITY, identity))));
         shared.queue.write(writes).await

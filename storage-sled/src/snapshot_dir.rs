@@ -97,7 +97,7 @@ pub(crate) fn load<C: RaftTypeConfig>(store: &Path) -> io::Result<LiteMap<u64, F
             }
         }
     }
-    // What is damaged stays as long as there is nothing better.
+    // Keep a damaged snapshot until its group has an intact one.
     for (group, path) in lost {
         if found[&group].current.is_some() {
             fs::remove_file(path)?;

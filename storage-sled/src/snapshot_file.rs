@@ -29,7 +29,7 @@ const FOOT: usize = 16;
 const LAST_BYTES: &[u8; 8] = b"raftsnap";
 /// How much content is written at once, in bytes.
 pub(crate) const WRITE_BYTES: usize = 256 << 10;
-/// When so many bytes were written, they are synced. With more, a sync of the log would have to wait longer.
+/// The file is synced after this many bytes. With more, a sync of the log would have to wait longer.
 const SYNC_BYTES: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! `SledStore`: opening a directory as the store of one node, and what hangs on it.
+//! `SledStore`: opens a directory as the store of one node, and gives access to its logs, snapshots and notes.
 
 use std::fs::File;
 use std::io;
@@ -37,14 +37,13 @@ pub struct SledOptions<NID> {
     pub node_id: NID,
     /// The cluster's human name; recorded and compared likewise. At most 1 KiB.
     pub cluster_name: String,
-    /// What sled's cache of pages aims at, in bytes. 64 MiB unless said otherwise. It is no limit: with large entries,
-    /// the cache can take several times as much.
+    /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries, the cache
+    /// can take several times as much.
     pub cache_capacity_bytes: u64,
-    /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB; 8 MiB unless said otherwise. It takes
-    /// effect at creation; a directory keeps the size that it was created with. No value is ever larger than a 128th of
-    /// it; larger entries are cut over several.
+    /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB. Default 8 MiB. A directory keeps the
+    /// size that it was created with. No value in sled is larger than a 128th of it.
     pub segment_size_bytes: usize,
-    /// Whether a directory that is missing is created, with its parents. True unless said otherwise.
+    /// Whether a missing directory is created, with its parents. Default `true`.
     pub create_if_missing: bool,
 }
 
@@ -63,8 +62,8 @@ impl<NID> SledOptions<NID> {
 
 /// The store of one node: one directory, with one sled database and the logs of any number of groups.
 ///
-/// It stays open until this value and every log, reader, snapshot and source that came from it is gone; then the writer
-/// finishes what is queued and the directory is free again.
+/// It stays open until this value and all its logs, readers, snapshots and sources are dropped. Then the writer
+/// finishes the queued writes, and the directory is unlocked.
 pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) identity: IdentityState<C>,
@@ -83,7 +82,7 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
         let thread = locked(&self.thread).take();
-        // A completion may have held the last handle, and then this is the writer itself.
+        // If a completion has dropped the last handle, this runs on the writer's thread, which cannot join itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != std::thread::current().id())
             && thread.join().is_err()
         {
@@ -93,10 +92,10 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// Opens `dir`, creating it if it is absent or empty. A directory that is created draws a random store id, which is
-    /// durable on return, as is everything that the directory is found to hold.
+    /// Opens `dir`, and creates it if it is missing or empty. A new directory gets a random store id. When this
+    /// returns, the id and all data found in the directory are durable.
     ///
-    /// Blocks: on the disk, and for about a second while an earlier handle of this process winds up.
+    /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still closing.
     ///
     /// # Errors
     /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node or cluster,
@@ -109,7 +108,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             }
             files::create_dir(dir)?;
         }
-        // Whose it is comes first: a directory that is not ours is not even locked.
+        // Check the owner first, so that another node's directory is not even locked.
         check_owner(dir, Marker::read(dir)?, &options)?;
         let lock = lock(dir)?;
         // Read again, now that nobody else can change it.
@@ -207,7 +206,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             marker.write(dir)?;
         } else if marker.format < SNAPSHOT_FILES {
             old_snapshots::upgrade::<C>(&shared)?;
-            // From this moment on, what is in files counts, and no more what is in sled.
+            // From here on, the files are the valid copy, and the data in sled is obsolete.
             let changed = shared.change_marker(|marker| marker.format = SNAPSHOT_FILES);
             changed.map_err(|e| OpenError::io(dir, "replacing its marker", io::Error::other(e)))?;
         }
@@ -234,7 +233,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(())
     }
 
-    /// The log of `group`. A group is created by its first write. Each group is to be written by one core only.
+    /// The log of `group`. A group is created by its first write. Only one core may write to each group.
     pub fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {
         Arc::new(SledLog::new(self.handle.clone(), group))
     }
@@ -259,13 +258,13 @@ impl<C: RaftTypeConfig> SledStore<C> {
             .map_err(|e| failed(e.to_string()))
     }
 
-    /// Leaves a note under `name`, in place of the one before. Durable on return.
+    /// Stores a note under `name`, and replaces an earlier one. It is durable when this returns.
     ///
     /// # Errors
     /// If it could not be made durable, or `name` or `value` is too large: 1 KiB and a 128th of a segment.
     ///
     /// # Cancellation
-    /// Dropping the future does not take the note back.
+    /// Dropping the future does not cancel the write.
     pub async fn put_app(&self, name: &str, value: &[u8]) -> Result<(), StorageError> {
         let limit = self.handle.shared.limits.part_bytes;
         if name.len() > 1024 || value.len() > limit {
@@ -313,7 +312,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         files_len(self.dir()).map_err(|e| StorageError::new(format!("listing {}", self.dir().display()), &e))
     }
 
-    /// Why the store has stopped writing, to the logs or to sled. Only opening it anew helps.
+    /// Why the store has stopped writing, to the logs or to sled. It writes again only after it is reopened.
     pub fn failure(&self) -> Option<StorageError> {
         self.handle.logs.failure().or_else(|| self.handle.shared.queue.failure())
     }

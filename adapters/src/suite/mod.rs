@@ -3,7 +3,7 @@
 //! # Layout
 //!
 //! - [`log_store`]: for [`RaftLogStorage`](crate::RaftLogStorage).
-//! - [`flushed`] stands here too, where it first was.
+//! - [`flushed`] is also exported here, for programs that use this path.
 
 pub mod log_store;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The follower's side: heartbeats and appends, conflicts, and what may be acknowledged when.
+//! The follower's side of replication: heartbeats, appends, conflicts and acknowledgements.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// A leader says that it leads; answers [`Reply::Heartbeat`](crate::Reply::Heartbeat) once its vote is durable
+    /// Handles a heartbeat. Answers [`Reply::Heartbeat`](crate::Reply::Heartbeat) when the leader's vote is durable
     /// here.
     pub fn handle_heartbeat(&mut self, now: Timestamp, token: u64, request: HeartbeatRequest<NID>) {
         self.enter("handle_heartbeat");
@@ -27,8 +27,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let (promise, rest) = rest::split(request.promise);
         let promised = self.give_promise(now, promise);
-        // The leader has seen that our log equals its own up to what it states here.
-        // While a snapshot is being installed nothing moves under it: a later heartbeat says the same.
+        // The leader names only committed entries that this node has acknowledged. While a snapshot is being installed,
+        // commit does not advance: a later heartbeat repeats the value.
         if self.state.installing.is_none() {
             self.advance_commit(request.committed.filter(|committed| self.state.log.holds(committed)));
         }
@@ -40,12 +40,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         );
     }
 
-    /// A leader's entries. Accepts what follows `header.prev_log_id`, truncates what conflicts, and answers
-    /// [`Reply::Append`](crate::Reply::Append): a match once entries and vote are durable.
+    /// Handles an append. Accepts the entries after `header.prev_log_id`, truncates conflicting ones, and answers
+    /// [`Reply::Append`](crate::Reply::Append). A match is answered only when the entries and the vote are durable.
     ///
-    /// The driver keeps the entries; those accepted are named by the [`Command::AppendInputEntries`] that this call
-    /// emits. Entries that do not follow one another and `prev_log_id`, that carry a greater leader id than the vote,
-    /// that state a membership which is none, or that contradict what is committed here, are refused whole.
+    /// The driver keeps the entries. [`Command::AppendInputEntries`] names those that are accepted. The whole message
+    /// is refused if its entries do not follow `prev_log_id` without a gap, have a greater leader id than the vote,
+    /// contain an invalid membership, or contradict an entry that is committed here.
     pub fn handle_append<E: RaftEntry<NID, N>>(
         &mut self,
         now: Timestamp,
@@ -74,7 +74,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && !self.matches(&prev)
         {
             if prev.index < self.state.committed.next_index() {
-                // What is committed is in every leader's log (paper, 5.4.3).
+                // Every leader has all committed entries (paper, 5.4.3). So this node's log is from another history.
                 self.stand_aside();
                 return self.refuse_append(token, position, AppendResult::Refused);
             }
@@ -92,7 +92,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.settle_election_deadline(now);
         if let Some(matched) = matched {
-            // What the leader committed beyond the entries checked here may be other than what we hold there.
+            // Commit only up to the entries that this message has matched. Later ones may differ from the leader's.
             let upto = header.committed.map(|committed| committed.min(matched));
             self.advance_commit(upto.filter(|upto| self.state.log.holds(upto)));
         }
@@ -101,7 +101,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.respond_when_durable(io, token, WaitingKind::Append { position, matched, promised });
     }
 
-    /// A leader's message was refused for want of memory: it still is a message of the leader. Answers "busy".
+    /// The driver has no memory for the entries of an append. The message still counts as one from the leader. Answers
+    /// "busy".
     pub fn handle_append_refused_busy(&mut self, now: Timestamp, token: u64, header: AppendHeader<NID>) {
         self.enter("handle_append_refused_busy");
         let sender = Sender::of_append(&header);
@@ -116,10 +117,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_append_reply(token, header.position, AppendResult::Busy, promised);
     }
 
-    /// Whether a leader's message is for this store, from a store that the own log does not contradict.
+    /// Whether a leader's message is meant for this store, and comes from a store that this node's membership allows.
     ///
-    /// A node that is in no cluster yet listens as well, and becomes a member by what it is sent: a leader whose log
-    /// names this very store has admitted it. A wiped node is on a new store, which no log names.
+    /// A node that is in no cluster yet accepts the message too, and becomes a member through its entries: a leader
+    /// that names this store has admitted it. A wiped node has a new store, which no leader names.
     pub(super) fn listens_to(&mut self, sender: &Sender<NID>) -> bool {
         self.note_addressee(sender);
         sender.to == self.config.replica.store_id
@@ -127,7 +128,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && !self.state.set_back
     }
 
-    /// Whether `vote` is, or becomes, the leader that this node follows.
+    /// Follows the leader with this vote, unless the vote is invalid or outdated. Returns whether this node follows it.
     pub(super) fn accept_leader(&mut self, now: Timestamp, sender: &Sender<NID>, vote: Vote<NID>) -> bool {
         if !vote.committed
             || vote.node_id != sender.from.node_id
@@ -159,15 +160,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         true
     }
 
-    /// Whether this log holds `log_id`, or has committed and dropped what stood there.
+    /// Whether this log has the entry `log_id`, or has purged it.
     pub(super) fn matches(&self, log_id: &LogId<NID>) -> bool {
-        // What is purged was committed, and every leader's log holds what is committed (paper, 5.4.3). The last one
-        // purged is still known, so that nothing is ever appended behind another entry than it.
+        // Purged entries were committed, so every leader has them (paper, 5.4.3). The log id of the last purged one is
+        // still compared, so that nothing is appended after a different entry.
         Some(log_id.index) < self.state.log.purged().index() || self.state.log.holds(log_id)
     }
 
-    /// Skips what the log holds, truncates what conflicts, appends the rest. False, and nothing is changed, if the
-    /// entries contradict what is committed.
+    /// Skips the entries that the log has, truncates conflicting ones, and appends the rest. Returns `false`, and
+    /// changes nothing, if they contradict a committed entry.
     fn take_entries<E: RaftEntry<NID, N>>(&mut self, entries: impl Iterator<Item = E> + Clone) -> bool {
         let held = |run: &E| self.state.log.matching(run.log_id(), run.count());
         let whole = entries.clone().take_while(|run| held(run) == run.count()).count();
@@ -187,7 +188,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             let more = run.count() - std::mem::take(&mut skipped);
             self.state.log.extend(last, more);
             count += more;
-            // Where a part of a run is held already, its entries are taken to weigh the same.
+            // If the log has a part of the run already, assume that all its entries have the same weight.
             let share = u128::from(run.size()) * u128::from(more) / u128::from(run.count());
             bytes = bytes.saturating_add(u64::try_from(share).unwrap_or(u64::MAX));
             if let Some(membership) = run.membership() {
@@ -216,7 +217,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 }
 
-/// Who speaks as a leader, and to which store.
+/// The sender of a leader's message, and the store for which the message is meant.
 pub(super) struct Sender<NID> {
     pub(super) from: Replica<NID>,
     pub(super) admitted: Option<LogId<NID>>,
@@ -229,8 +230,8 @@ impl<NID: Copy> Sender<NID> {
     }
 }
 
-/// Whether the entries follow `prev_log_id` and one another, with leader ids that do not fall and do not exceed the
-/// vote's, and whether every membership they state is one.
+/// Whether the entries follow `prev_log_id` without a gap, their leader ids neither decrease nor exceed the vote's, and
+/// their memberships are valid.
 fn well_formed<NID: NodeId, N: Node, E: RaftEntry<NID, N>>(
     header: &AppendHeader<NID>,
     entries: impl Iterator<Item = E>,

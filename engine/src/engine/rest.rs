@@ -30,7 +30,7 @@ use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteReques
 const REST: Duration = Duration::from_secs(1 << 32);
 /// The longest rest that a follower agrees to.
 const LONGEST: Duration = Duration::from_secs(600);
-/// A leader that was used asks for rest after so many longest election timeouts without anything to do. One that nobody has used
+/// How long a used leader is idle before it asks for rest, in longest election timeouts. A leader that was not used
 /// asks at once.
 const IDLE_TIMEOUTS: u32 = 3;
 
@@ -214,14 +214,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         };
     }
 
-    /// This node leads no more, so it has no rest that could be ended.
+    /// Forgets the rest, because this node no longer leads.
     pub(super) fn end_rest(&mut self) {
         self.begin_awake(Timestamp::ZERO);
     }
 
-    /// Ends the rest of this leader, if something ends it: the next heartbeat is due at once. It is due at once too if nobody has
-    /// used this leader, so that it asks for rest as soon as it has nothing to do: after a start, a node has thousands of such
-    /// groups, and they take the more memory the longer they are awake.
+    /// Makes the next heartbeat due at once in two cases. A resting leader has work again. Or an unused leader has
+    /// become idle, and can ask for rest: after a start, a node has thousands of such groups, and they take more memory
+    /// while they are awake.
     pub(super) fn begin_or_end_rest(&mut self, now: Timestamp) {
         if self.rest.resting {
             if !self.has_nothing_to_do() {

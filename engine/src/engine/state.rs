@@ -240,8 +240,8 @@ pub(crate) enum WaitingKind<NID> {
 }
 
 impl<NID: NodeId, N: Node> State<NID, N> {
-    /// The same state, but numbers of which only the order or the distance matters begin anew. So states that mean the
-    /// same are equal.
+    /// The same state, with its counters renumbered from the lowest value. Only their order and distance matter, so
+    /// equivalent states become equal.
     pub(crate) fn counted_anew(&self) -> Self {
         let mut state = self.clone();
         let flushed = state.lane.count_anew();
@@ -369,8 +369,7 @@ impl<NID: NodeId> Timing<NID> {
         self.drawn.push_back((position, now));
     }
 
-    /// Gives back memory that is not in use. What is known of followers is of use only to the leader, and each leadership begins
-    /// with none of it.
+    /// Frees unused memory. Only a leader needs the times of its followers, and each leadership begins without them.
     pub(crate) fn shrink(&mut self, leads: bool) {
         // An answer that confirms an older position then counts for nothing, which is safe.
         self.drawn = self.drawn.back().copied().map_or_else(VecDeque::new, |newest| [newest].into());

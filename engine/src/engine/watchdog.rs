@@ -67,7 +67,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// How often this node has stepped down for want of a commit since the last entry was committed.
+    /// How often this node has stepped down because nothing was committed, since the last commit.
     fn commit_stalls(&self) -> u32 {
         let (committed, times) = self.timing.commit_stalls;
         if committed == self.state.committed.next_index() { times } else { 0 }

@@ -8,14 +8,13 @@
 //!     |   break           |                        failed: Probe
 //! ```
 //!
-//! While it probes, the leader has one message under way, because it only guesses where the follower's log parts from
-//! its own. In Replicate it knows, and sends ahead as far as the windows allow. Messages travel on an ordered stream:
-//! replies come in the order of the messages, and a break loses the messages from some point on. The messages behind
-//! one that was not accepted build on nothing; their replies are still awaited, since they occupy the stream, but what
-//! they say is ignored.
+//! In Probe, the leader has one message under way, because it only guesses where the two logs diverge. In Replicate, it
+//! sends ahead as far as the windows allow. Messages travel on an ordered stream: replies come in the same order, and a
+//! break loses all messages from some point on. If a message is not accepted, those after it cannot be either. The
+//! leader still waits for their replies, because they are on the stream, but ignores them.
 //!
-//! The value is owned by the follower's replication task and by nobody else. It is pure, so that scripts and the
-//! exhaustive search can hold it beside the engine.
+//! Only the follower's replication task owns this value. It has no I/O, so scenarios and the exhaustive search can run
+//! it together with the engine.
 
 #[cfg(test)]
 mod tests;
@@ -30,8 +29,8 @@ use crate::{AppendResult, LogId, LogIdOptionExt, NodeId};
 /// How much may be under way to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ProgressWindows {
-    /// Entries under way weigh at most this, in bytes, but for the excess of a single entry heavier than
-    /// `max_append_bytes`. A message is sent only when a full one fits, or when no entries are under way.
+    /// The limit on the weight of the entries under way, in bytes. Only a single entry heavier than `max_append_bytes`
+    /// may exceed it. A message is sent only if a full one fits, or no entries are under way.
     pub max_inflight_bytes: u64,
     /// At most this many messages are under way, and one probe more after a conflict. At least one.
     pub max_inflight_messages: usize,
@@ -47,13 +46,13 @@ pub enum Aim {
     /// At the end of the leader's log as it was when replication began. A follower that holds it, as most do after an
     /// election, takes the entries that come with the probe.
     Guess,
-    /// Whether the follower answers at all is open: the probe carries no entries.
+    /// The follower may not answer at all, so the probe carries no entries.
     Retry,
-    /// Where the follower itself said.
+    /// At the position that the follower has given as its hint.
     Hint,
 }
 
-/// What the leader is doing about a follower.
+/// The state of the replication to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProgressState {
     /// It looks for the last entry both logs have, one message at a time.
@@ -73,16 +72,16 @@ pub struct AppendPlan<NID> {
     /// Indexes of the entries to send; empty for a probe without entries. The message goes out with the log id before
     /// `entries.start` as its `prev_log_id`, entries or none.
     pub entries: Range<u64>,
-    /// What the entries may weigh together, in bytes, unless it is a single one.
+    /// The limit on the total weight of the entries, in bytes. A single entry may exceed it.
     pub max_bytes: u64,
     /// The log id before `entries.start`, where it is known; otherwise the log has to be asked.
     pub prev_log_id: Option<Option<LogId<NID>>>,
 }
 
-/// What a truthful reply has changed.
+/// The effect of a valid reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReplyEffect<NID> {
-    /// The message was taken whole.
+    /// The follower has accepted the whole message.
     Matched,
     /// The logs differ before the message; a probe is due. The leader's entries with a greater leader id than the
     /// hint's need not be tried: see [`Progress::lower_probe`].
@@ -96,13 +95,13 @@ pub enum ReplyEffect<NID> {
     Stale,
 }
 
-/// A reply that no follower which keeps its promises can have sent. It is not believed; drop the stream.
+/// A reply that a correct follower cannot have sent. It is ignored; drop the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum UntruthfulReply<NID: NodeId> {
-    /// A reply to no message.
+    /// No message waits for a reply.
     #[error("a reply came though no message waits for one")]
     Unsolicited,
-    /// It claims to hold what it was not sent.
+    /// The follower acknowledges entries that were not sent to it.
     #[error("it claims to match up to {claimed:?}, but was sent the log up to {sent:?}")]
     MatchedBeyondSent {
         /// What it claims.
@@ -110,7 +109,7 @@ pub enum UntruthfulReply<NID: NodeId> {
         /// The last log id that was sent.
         sent: Option<LogId<NID>>,
     },
-    /// It denies what it acknowledged as durable before.
+    /// The follower lacks entries that it has acknowledged as durable.
     #[error("it denies entries up to {matched:?}, which it acknowledged as durable: was its data lost?")]
     DeniesMatched {
         /// What it acknowledged.
@@ -125,16 +124,16 @@ struct Inflight<NID> {
     /// The last entry, or `prev` if there is none.
     last: Option<LogId<NID>>,
     bytes: u64,
-    /// An earlier message was not accepted: the reply to this one says nothing.
+    /// An earlier message was not accepted, so the reply to this one is ignored.
     stale: bool,
 }
 
 /// The flow control of one follower: what to send next, what is under way, and what a reply changes.
 ///
-/// It probes, one message at a time, until it knows where the follower's log parts from the leader's; then it sends
-/// ahead as far as the windows allow. A conflict, a pause or a break leads back to probing, a log that no longer holds
-/// what the follower lacks to a snapshot. Messages travel on an ordered stream: replies come in the order of the
-/// messages, and a break loses the messages from some point on.
+/// It probes with one message at a time until it knows where the two logs diverge. Then it sends ahead as far as the
+/// windows allow. After a conflict, a pause or a break, it probes again. If the follower needs purged entries, it sends
+/// a snapshot. Messages travel on an ordered stream: replies come in the same order, and a break loses all messages
+/// from some point on.
 ///
 /// - getters: [`matched`](Self::matched), [`next`](Self::next), [`state`](Self::state), [`needed`](Self::needed), ...
 /// - sending: [`next_send`](Self::next_send) says what to send, [`sent`](Self::sent) that it was.
@@ -207,8 +206,8 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// What to send now, where the leader's log ends before index `end`; `None` if there is nothing or it must wait.
-    /// Changes nothing: whoever sends calls [`sent`](Self::sent).
+    /// The next message to send, if the leader's log ends before index `end`. `None` if there is nothing to send, or it
+    /// must wait. This changes nothing: call [`sent`](Self::sent) after sending.
     pub fn next_send(&self, end: u64) -> Option<AppendPlan<NID>> {
         if self.paused {
             return None;
@@ -259,7 +258,7 @@ impl<NID: NodeId> Progress<NID> {
     /// The reply to the oldest message under way.
     ///
     /// # Errors
-    /// If the reply cannot be true. It has then changed nothing but that its message is no longer under way.
+    /// If the reply cannot be true. Then its message is no longer under way, and nothing else has changed.
     pub fn on_reply(&mut self, result: AppendResult<NID>) -> Result<ReplyEffect<NID>, UntruthfulReply<NID>> {
         let message = self.inflight.pop_front().ok_or(UntruthfulReply::Unsolicited)?;
         if message.stale {
@@ -280,7 +279,7 @@ impl<NID: NodeId> Progress<NID> {
         message: &Inflight<NID>,
         claimed: Option<LogId<NID>>,
     ) -> Result<ReplyEffect<NID>, UntruthfulReply<NID>> {
-        // A follower may acknowledge several messages by one flush, so any of them may bound what it says.
+        // One flush may cover several messages, so a reply may acknowledge the entries of any message under way.
         let sent = self.inflight.iter().rev().find(|later| !later.stale).map_or(message.last, |m| m.last);
         let beyond = UntruthfulReply::MatchedBeyondSent { claimed, sent };
         if claimed.next_index() > sent.next_index() {
@@ -294,8 +293,8 @@ impl<NID: NodeId> Progress<NID> {
         }
         self.raise_matched(claimed);
         if claimed.next_index() < message.last.next_index() {
-            // It took a part, and what follows the rest builds on nothing. If it took nothing at all, asking again at
-            // once would be asking for ever.
+            // The follower has accepted only a part, so the later messages leave a gap. If it has accepted nothing,
+            // pause: an immediate retry could loop for ever.
             let nothing = claimed.next_index() <= message.prev.next_index();
             self.give_up_inflight();
             self.probe_again();
@@ -309,7 +308,7 @@ impl<NID: NodeId> Progress<NID> {
         Ok(ReplyEffect::Matched)
     }
 
-    /// What matched never goes back.
+    /// Raises `matched`, which never decreases.
     fn raise_matched(&mut self, matched: Option<LogId<NID>>) {
         if matched.next_index() > self.matched.next_index() {
             self.matched = matched;
@@ -347,14 +346,14 @@ impl<NID: NodeId> Progress<NID> {
         self.probe_again();
     }
 
-    /// The leader's log begins at `first`, after what is to be sent next.
+    /// The next entries for this follower are purged: the leader's log begins at `first`.
     pub fn on_compacted(&mut self, first: u64) {
         if first <= self.next {
             return;
         }
         match self.state {
             ProgressState::Probe(Aim::Guess | Aim::Retry) => {
-                // The follower has not said that it lacks what is gone: ask before sending it everything.
+                // The follower may have the purged entries. Probe it before sending a whole snapshot.
                 self.state = ProgressState::Probe(Aim::Retry);
                 self.next = first;
             }
@@ -396,7 +395,7 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// Sending may go on after a [`ReplyEffect::Paused`].
+    /// Allows sending again after a [`ReplyEffect::Paused`].
     pub fn resume(&mut self) {
         self.paused = false;
     }
@@ -407,8 +406,8 @@ impl<NID: NodeId> Progress<NID> {
         self.paused = true;
     }
 
-    /// Probing begins where Replicate knows the logs to be equal. A probe that was not answered is repeated as it was:
-    /// nothing matched yet, and beginning at the first entry would ask for what may be long purged.
+    /// After Replicate, probing begins at the last match. An unanswered probe is repeated unchanged: there is no match
+    /// yet, and the first entries of the log may be purged.
     fn probe_again(&mut self) {
         match self.state {
             ProgressState::Replicate => self.next = self.matched.next_index(),

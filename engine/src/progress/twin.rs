@@ -18,7 +18,7 @@ struct Message {
 
 /// Both logs, and the stream between them: messages on their way there, replies on their way back.
 struct World {
-    /// All that the leader ever had; what is before `purged` can no longer be read.
+    /// All entries that the leader ever had. Those before `purged` can no longer be read.
     leader: Vec<Id>,
     purged: usize,
     follower: Vec<Id>,

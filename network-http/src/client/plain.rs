@@ -52,7 +52,7 @@ impl Connections {
     }
 }
 
-/// What an earlier release cannot do that does not know the path of a request.
+/// The error if a peer of an earlier release does not know the path of a request.
 const UNKNOWN_PATH: &str =
     "its program is of an earlier release, which does not know this request: run the newer release there";
 

@@ -41,7 +41,7 @@ use crate::wire::{
     RESUME_HEADER, VERSION_HEADER, WIRE_VERSION,
 };
 
-/// What a node that requires TLS says to whoever connects in plain text. It may stand in JSON.
+/// The error of a node that requires TLS, for connections in plain text. It needs no escaping in JSON.
 const ONLY_TLS: &str =
     "it takes only connections with TLS: connect with a certificate that its CA has signed";
 

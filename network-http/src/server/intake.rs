@@ -217,7 +217,7 @@ impl<C: RaftTypeConfig> Intake<C> {
 }
 
 impl<C: RaftTypeConfig> Current<C> {
-    /// Ends this transfer, so that another one under `vote` can begin. Returns what is closed when it has ended.
+    /// Ends this transfer, so that another one under `vote` can begin. Returns a channel that closes when it has ended.
     ///
     /// # Errors
     /// Why the other one cannot begin.

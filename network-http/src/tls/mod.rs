@@ -7,8 +7,8 @@
 //! - `names`: whether a certificate is that of a certain node.
 //! - `explain`: what an error of the handshake means, for an operator.
 //!
-//! Only TLS 1.3 is spoken. No session is resumed: every connection shows its certificates anew, so that a certificate
-//! that has expired, or whose CA was removed, opens no more connections.
+//! Only TLS 1.3 is used, and sessions are not resumed. So certificates are checked for every connection, and one that
+//! has expired, or whose CA was removed, opens no new ones.
 
 mod explain;
 mod handshake;

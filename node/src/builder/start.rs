@@ -1,4 +1,4 @@
-//! How a node starts from what its builder was told: listener, core, server, and its way into the cluster.
+//! Starts a node from its builder: the listener, the core, the server, and then forming or joining the cluster.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
@@ -82,7 +82,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
                 (Arc::new(network.clone()), Some(network), Some(troubles), traffic)
             }
         };
-        // Looks for a node nowhere but where it is told to.
+        // This network connects only to the given address. It is for checking that a node answers there.
         let strict: Arc<dyn RaftNetworkFactory<C>> = match self.network {
             Some(_) => network.clone(),
             None => Arc::new(http()),
@@ -125,7 +125,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             None => None,
         };
 
-        // Before the node answers anyone: what it says to peers that form depends on it.
+        // Do this before the server starts, because the answers to forming peers depend on it.
         if raft.is_initialized() {
             formation.set_formed_of(&raft);
             let membership = raft.metrics().borrow().membership.membership.clone();
@@ -221,7 +221,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         let serving = or_end(raft, "the server", serving);
         let task = env.spawn("server", async move {
             serving.await;
-            // Nobody may wait for it.
+            // The receiver may have been dropped.
             let _ = ended_tx.send(());
         });
         if let Some(open) = node.inner.open().as_mut() {
@@ -233,7 +233,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     }
 }
 
-/// Who can use the node, for its operator.
+/// Describes who may use the node, for the log.
 fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
     match (tls.map(Tls::present_mode), token) {
         (Some(TlsMode::Require), false) => "only who has a certificate of the CA can use this node",
@@ -255,7 +255,7 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
     }
 }
 
-/// Carries out `task`, without which the node would be of no use: if it panics, the node ends.
+/// Runs a task that the node needs. If it panics, the node is shut down.
 async fn or_end<C: NodeTypeConfig>(raft: Raft<C>, what: &str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let (id, panic) = (raft.replica().node_id, panic_text(&*panic));
@@ -265,8 +265,8 @@ async fn or_end<C: NodeTypeConfig>(raft: Raft<C>, what: &str, task: impl Future<
     }
 }
 
-/// The listener, and where it listens. A name stays a name, for the others and for whoever admits by it; of port 0 only
-/// the system knows the number.
+/// Returns the listener and its address. A host name is kept, because other nodes and the condition for admission use
+/// it. Port 0 is replaced by the real port.
 async fn bind(
     listener: Option<TcpListener>,
     listen: Option<String>,
@@ -292,6 +292,6 @@ async fn bind(
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {
-    // An error is the end of whoever could have said so: a stop as well.
+    // Stop too if the sender was dropped.
     let _ = stopped.wait_for(|stop| *stop).await;
 }

@@ -9,8 +9,8 @@ use openraft_engine::{ServerState, Timestamp};
 use super::RaftCore;
 use crate::campaigns::{Candidate, Ticket};
 
-/// After a start, a group waits so long for its former leader if no ticket is free. That node campaigns first, so that not all
-/// nodes campaign for the same groups.
+/// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns first, so that
+/// not all nodes campaign for the same groups.
 const FORMER_LEADER_FIRST: Duration = Duration::from_secs(10);
 /// A core that waits for a ticket does not ask again before.
 const ASK_AGAIN: Duration = Duration::from_secs(30);

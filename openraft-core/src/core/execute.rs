@@ -304,7 +304,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// The network to a node: kept, and made anew when the node's description changes.
+    /// The network to a node. It is cached until the node's description changes.
     pub(super) fn network(&mut self, id: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>> {
         if let Some(peer) = self.work.networks.get(&id).filter(|peer| peer.node == *node) {
             return peer.network.clone();

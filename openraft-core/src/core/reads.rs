@@ -8,9 +8,9 @@ use super::RaftCore;
 use crate::Fatal;
 use crate::message::{RaftMsg, ReadFailure};
 
-/// Reads on a node that does not lead (thesis 6.4). One question at a time goes to the leader, for all reads that came
-/// before it was sent; those that come later wait for the next one, because the leader may have answered already from
-/// what was committed before they came.
+/// Reads on a follower (thesis 6.4). The follower asks the leader for a read index, with one question at a time. The
+/// answer serves all reads that came before the question was sent. Later reads wait for the next question, because the
+/// answer may be older than they are.
 #[derive(Debug)]
 pub(super) struct FollowerReads<NID> {
     /// Reads that no question has been sent for.
@@ -91,7 +91,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let leader = self.engine.leader();
         let reads = &mut self.work.follower_reads;
         if let Some(asked) = reads.asked.take_if(|asked| Some(asked.leader) != leader) {
-            // Whoever was asked leads no more, as far as is known here: ask the next one instead of waiting.
+            // The node that was asked no longer leads. Ask the new leader instead of waiting for its answer.
             reads.waiting.extend(asked.tokens);
         }
         if reads.waiting.is_empty() || reads.asked.is_some() {
@@ -112,7 +112,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Vec::new()
     }
 
-    /// A leader that has not answered within an election timeout leads no more, or will soon not.
+    /// Asks the leader. The time limit is an election timeout: a leader that takes longer is probably being replaced.
     fn send_read_index(&mut self, leader: C::NodeId, node: &C::Node, tokens: Vec<u64>) {
         let reads = &mut self.work.follower_reads;
         reads.number += 1;
@@ -123,19 +123,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (request, within) = (ReadIndexRequest { from: self.me }, self.config.election_timeout_max());
         self.env.spawn("read-index", async move {
             let answer = network.read_index(request, within).await;
-            // After the core's end nobody waits for it.
+            // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::ReadIndexAnswered { number, answer });
         });
     }
 
-    /// The reads that a question was sent for wait for the state machine, or are told why not.
+    /// Handles the leader's answer. Its reads then wait for the state machine, or get an error.
     pub(super) fn handle_read_index_answer(
         &mut self,
         number: u64,
         answer: Result<ReadIndexReply<C::NodeId>, NetworkError>,
     ) {
         let reads = &mut self.work.follower_reads;
-        // The answer to a question that was given up is nobody's.
+        // Ignore the answer to a question that was given up.
         let Some(Asked { leader, tokens, .. }) = reads.asked.take_if(|asked| asked.number == number) else {
             return;
         };

@@ -25,7 +25,7 @@ use crate::message::{Notification, RaftMsg};
 /// How many bytes of entries are asked for at once.
 pub(crate) const REPAIR_BYTES: u64 = 1 << 20;
 
-/// How long a node waits after it has asked all members in vain.
+/// The pause after no member could send the entries.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The repair that is under way.
@@ -36,7 +36,7 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     step: Step<C>,
     /// The number of the last question.
     number: u64,
-    /// The members that were asked in vain since the last repair or pause.
+    /// The members that could not help since the last repair or pause.
     asked: BTreeMap<C::NodeId, Vain>,
     /// The state machine waits before this entry.
     stopped_at: Option<u64>,
@@ -55,7 +55,7 @@ enum Step<C: RaftTypeConfig> {
         from: C::NodeId,
         entries: Range<u64>,
     },
-    /// All members were asked in vain.
+    /// No member could help. They are asked again at this time.
     Pauses(Timestamp),
 }
 
@@ -218,7 +218,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             (repair.number, self.inbox.clone(), self.config.replication.rpc_timeout);
         self.env.spawn("repair", async move {
             let answer = network.read_log(request, within).await;
-            // After the core's end nobody waits for it.
+            // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::LogRead { number, answer });
         });
         Ok(())
@@ -229,7 +229,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let repair = &mut self.work.repair;
         let found = |vain| repair.asked.values().any(|found| *found == vain);
         if !found(Vain::Purged) && !found(Vain::Missing) {
-            // Nobody can ever give it. So everything is as if the store did not know of the damage.
+            // No member can ever send the entry. Continue as with a store that cannot be repaired.
             if repair.stopped_at.is_some() {
                 return Err(Fatal::Storage(cause));
             }

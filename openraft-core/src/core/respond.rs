@@ -70,8 +70,8 @@ fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
     let _ = tx.send(reply);
 }
 
-/// After a pause, so many further turns publish their metrics at once. They are enough for a single write or heartbeat, for which a
-/// timer would cost more.
+/// After a pause, this many further turns publish their metrics at once. They are enough for a single write or
+/// heartbeat, for which a timer would cost more.
 const SAVED_INTERVALS: u32 = 7;
 
 impl<C: RaftTypeConfig> RaftCore<C> {

@@ -15,9 +15,9 @@ use crate::inbox::{Closed, Waiting};
 use crate::message::{Notification, RaftMsg, Triggered};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
 
-/// A core that has nothing to do for so long keeps no empty buffers.
+/// If its next deadline is at least this far away, a core frees its empty buffers.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
-/// A core at rest that has nothing to do for so long sleeps.
+/// If its next deadline is at least this far away, a core at rest sleeps.
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
@@ -210,7 +210,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.handle_append(now, token, request.header, request.entries.runs());
                 let arrived = request.entries.weight();
                 let accepted = self.execute_with(Some(&request.entries))?;
-                // What was accepted is held by the tail from here on.
+                // The accepted entries are in the tail now, which releases their bytes later.
                 self.budget.release(arrived - accepted);
                 return Ok(());
             }
