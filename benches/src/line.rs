@@ -34,7 +34,7 @@ pub struct Line {
     breaks: u64,
 }
 
-struct Shared {
+struct LineState {
     line: Line,
     /// How many bytes have gone to the node.
     carried: AtomicU64,
@@ -74,7 +74,7 @@ impl Line {
         socket.bind(self.listen)?;
         let listener = socket.listen(1024)?;
         let shared =
-            Arc::new(Shared { line: self, carried: AtomicU64::new(0), broken: watch::Sender::new(0) });
+            Arc::new(LineState { line: self, carried: AtomicU64::new(0), broken: watch::Sender::new(0) });
         let (there, back) = (Arc::new(Way::default()), Arc::new(Way::default()));
         let told = shared.clone();
         tokio::spawn(async move {
@@ -102,7 +102,7 @@ impl Line {
     }
 }
 
-impl Shared {
+impl LineState {
     /// Copies until one side closes.
     async fn copy(
         &self,

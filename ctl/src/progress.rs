@@ -12,9 +12,9 @@ const WIDTH: usize = 79;
 const EVERY: Duration = Duration::from_secs(1);
 
 /// While this exists, the terminal has a line that says what the command does and for how long. Others see nothing of it.
-pub struct Progress(Arc<Mutex<State>>);
+pub struct Progress(Arc<Mutex<ProgressState>>);
 
-struct State {
+struct ProgressState {
     doing: String,
     bytes: u64,
     begun: Instant,
@@ -33,7 +33,7 @@ impl Progress {
     #[must_use]
     pub fn begin_if(visible: bool, doing: impl fmt::Display) -> Self {
         let doing = doing.to_string();
-        let state = State { doing, bytes: 0, begun: Instant::now(), shown: false, ended: false };
+        let state = ProgressState { doing, bytes: 0, begun: Instant::now(), shown: false, ended: false };
         let progress = Self(Arc::new(Mutex::new(state)));
         if visible && std::io::stderr().is_terminal() {
             tokio::spawn(show(progress.0.clone()));
@@ -57,11 +57,11 @@ impl Drop for Progress {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<ProgressState>) -> MutexGuard<'_, ProgressState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn show(state: Arc<Mutex<State>>) {
+async fn show(state: Arc<Mutex<ProgressState>>) {
     loop {
         tokio::time::sleep(EVERY).await;
         let mut state = lock(&state);

@@ -5,10 +5,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The endpoints, and the leader if a node has named it. All requests of a client share this.
 pub(crate) struct Targets {
     endpoints: Vec<String>,
-    state: Mutex<State>,
+    state: Mutex<TargetsState>,
 }
 
-struct State {
+struct TargetsState {
     /// A position in `endpoints`.
     next: usize,
     /// The address of the leader that was named last. It is removed when that node fails.
@@ -22,7 +22,7 @@ impl Targets {
     /// If there are no endpoints.
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
         assert!(!endpoints.is_empty(), "a client needs at least one endpoint");
-        Self { endpoints, state: Mutex::new(State { next: 0, leader: None, doubted: None }) }
+        Self { endpoints, state: Mutex::new(TargetsState { next: 0, leader: None, doubted: None }) }
     }
 
     /// All endpoints.
@@ -64,7 +64,7 @@ impl Targets {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TargetsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

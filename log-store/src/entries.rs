@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::error::{Damage, ReadFailure};
-use crate::extents::{Place, Points, nearest};
+use crate::extents::{Location, Points, nearest};
 use crate::record::{HEAD, Kind};
 use crate::segment::Window;
 
@@ -17,7 +17,7 @@ const FIRST_READ: usize = 8 << 10;
 /// [`ReadFailure::Lost`] if the entry `next` is damaged.
 pub(crate) fn read(
     group: u64,
-    place: &Place,
+    place: &Location,
     mut next: u64,
     end: u64,
     max_bytes: usize,

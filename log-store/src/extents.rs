@@ -52,7 +52,7 @@ pub(crate) struct StoredExtent {
 }
 
 /// Entries in a segment, and where to begin to look for them.
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) segment: Arc<Segment>,
     pub(crate) points: Points,
     /// The end of the entries that the points lead to.
@@ -106,14 +106,14 @@ impl Extent {
     }
 
     /// Where to look for the entry `index` of this extent.
-    pub(crate) fn place(&self, index: u64) -> Place {
+    pub(crate) fn place(&self, index: u64) -> Location {
         let (mut points, mut end) = (self.points.clone(), self.end);
         if let Points::Here(all) = &mut points
             && let Some((point, next)) = nearest(all, index, end)
         {
             (*all, end) = (vec![point], next);
         }
-        Place { segment: self.segment.clone(), points, end }
+        Location { segment: self.segment.clone(), points, end }
     }
 
     /// Keeps only the entries from `first` to before `end`.
@@ -188,7 +188,7 @@ impl Extents {
     }
 
     /// Where to look for the entry `index`.
-    pub(crate) fn find(&self, index: u64) -> Option<Place> {
+    pub(crate) fn find(&self, index: u64) -> Option<Location> {
         let at = self.parts.partition_point(|part| part.end <= index);
         Some(self.parts.get(at).filter(|part| part.first <= index)?.place(index))
     }

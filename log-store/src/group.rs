@@ -11,13 +11,13 @@ use crate::damaged::Damaged;
 use crate::extents::{Extents, Written};
 use crate::journal::Draft;
 use crate::record::Kind;
-use crate::state::State;
+use crate::state::GroupState;
 use crate::{locked, outline};
 
 /// Only the writer changes a group. Readers look at `index`.
 pub(crate) struct Group<C: RaftTypeConfig> {
     pub(crate) id: u64,
-    pub(crate) state: Mutex<State<C>>,
+    pub(crate) state: Mutex<GroupState<C>>,
     pub(crate) index: Mutex<Index<C>>,
     /// The number of the last write that was submitted, as the queue counts those of all groups.
     pub(crate) submitted: AtomicU64,
@@ -95,10 +95,10 @@ impl<C: RaftTypeConfig> Work<C> {
 
 impl<C: RaftTypeConfig> Group<C> {
     pub(crate) fn new(id: u64) -> Arc<Self> {
-        Self::with(id, State::default(), Extents::default())
+        Self::with(id, GroupState::default(), Extents::default())
     }
 
-    pub(crate) fn with(id: u64, state: State<C>, extents: Extents) -> Arc<Self> {
+    pub(crate) fn with(id: u64, state: GroupState<C>, extents: Extents) -> Arc<Self> {
         let (purged, next) = (state.purged(), state.bounds().1);
         Arc::new(Self {
             id,

@@ -52,6 +52,6 @@ mod writer;
 
 pub use error::{Damage, OpenError};
 pub use log::GroupLog;
-pub(crate) use store::Shared;
+pub(crate) use store::SharedLogs;
 pub use store::{LogMetrics, LogOptions, LogStore};
 pub(crate) use system::locked;

@@ -14,7 +14,7 @@ use openraft_adapters::{
 
 use crate::entries;
 use crate::error::ReadFailure;
-use crate::extents::Place;
+use crate::extents::Location;
 use crate::group::{Group, Work};
 use crate::locked;
 use crate::queue::Submission;
@@ -172,7 +172,7 @@ fn reading(group: u64, indexes: &Range<u64>) -> String {
 /// With the entries that are damaged, if any are.
 fn read_at<C: RaftTypeConfig>(
     group: u64,
-    place: &Place,
+    place: &Location,
     indexes: Range<u64>,
     max_bytes: u64,
 ) -> Result<EntryRange<C>, (Range<u64>, StorageError)> {

@@ -19,7 +19,7 @@ pub(crate) struct Submission<C: RaftTypeConfig> {
     pub(crate) flushed: Option<IoFlushed>,
 }
 
-struct State<C: RaftTypeConfig> {
+struct QueueState<C: RaftTypeConfig> {
     items: Vec<Submission<C>>,
     /// How many writes were queued, not counting committed log ids, and how many of them readers see.
     queued: u64,
@@ -33,13 +33,13 @@ struct State<C: RaftTypeConfig> {
 }
 
 pub(crate) struct Queue<C: RaftTypeConfig> {
-    state: Mutex<State<C>>,
+    state: Mutex<QueueState<C>>,
     work: Condvar,
 }
 
 impl<C: RaftTypeConfig> Queue<C> {
     pub(crate) fn new() -> Self {
-        let state = State {
+        let state = QueueState {
             items: Vec::new(),
             queued: 0,
             shown: 0,
@@ -51,7 +51,7 @@ impl<C: RaftTypeConfig> Queue<C> {
         Self { state: Mutex::new(state), work: Condvar::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<C>> {
+    fn lock(&self) -> MutexGuard<'_, QueueState<C>> {
         locked(&self.state)
     }
 

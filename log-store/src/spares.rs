@@ -12,7 +12,7 @@ use crate::turnover::is_full;
 /// The most files that are kept for later. Others are removed.
 const KEPT_MAX: usize = 2;
 
-struct State {
+struct SparesState {
     files: Vec<Arc<dyn SegmentFile>>,
     next_id: u64,
     /// The length of the file that the thread should make next.
@@ -23,7 +23,7 @@ struct State {
     closed: bool,
 }
 
-impl State {
+impl SparesState {
     /// Keeps a file for later, and has the thread remove one if there are too many.
     fn keep(&mut self, file: Arc<dyn SegmentFile>) {
         self.files.push(file);
@@ -37,14 +37,14 @@ impl State {
 
 pub(crate) struct Spares {
     disk: Arc<dyn Disk>,
-    state: Arc<(Mutex<State>, Condvar)>,
+    state: Arc<(Mutex<SparesState>, Condvar)>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Spares {
     /// `next_id` must be greater than the number of every file there is.
     pub(crate) fn new(disk: Arc<dyn Disk>, next_id: u64) -> Self {
-        let state = State {
+        let state = SparesState {
             files: Vec::new(),
             next_id,
             wanted: None,
@@ -119,7 +119,7 @@ impl Spares {
         self.remove_unwanted(state);
     }
 
-    fn remove_unwanted(&self, mut state: MutexGuard<'_, State>) {
+    fn remove_unwanted(&self, mut state: MutexGuard<'_, SparesState>) {
         if self.thread.is_some() {
             self.state.1.notify_all();
         } else {
@@ -136,7 +136,7 @@ fn remove(disk: &dyn Disk, id: u64) {
     }
 }
 
-fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<State>, Condvar)) {
+fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)) {
     let mut state = locked(shared);
     loop {
         if let Some(id) = state.unwanted.pop() {

@@ -11,7 +11,7 @@ use crate::packed::Packed;
 /// The state of a group's log. Each segment begins with that of every group.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(crate) struct State<C: RaftTypeConfig> {
+pub(crate) struct GroupState<C: RaftTypeConfig> {
     vote: SavedVoteOf<C>,
     purged: Option<LogIdOf<C>>,
     /// The last entry, or `purged` if there is none after it.
@@ -27,7 +27,7 @@ pub(crate) struct State<C: RaftTypeConfig> {
     memberships: VecDeque<(LogIdOf<C>, Packed<MembershipOf<C>>)>,
 }
 
-impl<C: RaftTypeConfig> Default for State<C> {
+impl<C: RaftTypeConfig> Default for GroupState<C> {
     fn default() -> Self {
         Self {
             vote: SavedVoteOf::<C>::default(),
@@ -41,7 +41,7 @@ impl<C: RaftTypeConfig> Default for State<C> {
     }
 }
 
-impl<C: RaftTypeConfig> State<C> {
+impl<C: RaftTypeConfig> GroupState<C> {
     /// The index of the first entry that is not purged, and the index after the last entry.
     pub(crate) fn bounds(&self) -> (u64, u64) {
         (self.purged.next_index(), self.last.next_index())

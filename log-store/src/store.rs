@@ -66,7 +66,7 @@ pub(crate) struct Counters {
 }
 
 /// What the writer shares with the logs.
-pub(crate) struct Shared<C: RaftTypeConfig> {
+pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     pub(crate) queue: Queue<C>,
     pub(crate) groups: Mutex<Groups<C>>,
     /// Has a permit for each of [`READS_AT_ONCE`].
@@ -78,7 +78,7 @@ pub(crate) struct Shared<C: RaftTypeConfig> {
 
 /// Keeps the store open. When the last one is dropped, the writer carries out what waits, and ends.
 pub(crate) struct Handle<C: RaftTypeConfig> {
-    pub(crate) shared: Arc<Shared<C>>,
+    pub(crate) shared: Arc<SharedLogs<C>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -127,7 +127,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Starts the threads.
-    pub(crate) fn start(shared: Arc<Shared<C>>, mut writer: Writer<C>) -> Result<Self, OpenError> {
+    pub(crate) fn start(shared: Arc<SharedLogs<C>>, mut writer: Writer<C>) -> Result<Self, OpenError> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
         writer.journal.spares.prepare(turnover::SEGMENT_BYTES_MIN);
@@ -205,9 +205,9 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
     disk: Arc<dyn Disk>,
     options: &LogOptions,
     tag: Tags,
-) -> Result<(Arc<Shared<C>>, Writer<C>), OpenError> {
+) -> Result<(Arc<SharedLogs<C>>, Writer<C>), OpenError> {
     let (groups, journal) = recovery::open(disk, tag)?;
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedLogs {
         queue: Queue::new(),
         groups: Mutex::new(groups),
         reads: Semaphore::new(READS_AT_ONCE),

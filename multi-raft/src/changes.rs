@@ -13,14 +13,14 @@ pub(crate) struct Changes(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    state: Mutex<State>,
+    state: Mutex<ChangesState>,
     /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation could not be
     /// repeated.
     changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct ChangesState {
     groups: BTreeSet<u64>,
     /// How many rounds of upkeep are under way.
     rounds: usize,
@@ -45,7 +45,7 @@ impl Drop for Change {
 }
 
 impl Changes {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ChangesState> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,7 @@ impl Changes {
         self.wait_until(|state| state.groups.is_empty() && state.rounds == 0).await;
     }
 
-    async fn wait_until(&self, reached: impl Fn(&State) -> bool) {
+    async fn wait_until(&self, reached: impl Fn(&ChangesState) -> bool) {
         loop {
             // Register before the check, so that no change is missed.
             let changed = self.0.changed.notified();

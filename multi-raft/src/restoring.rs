@@ -10,7 +10,7 @@ use openraft_adapters::RaftTypeConfig;
 
 use crate::GroupError;
 use crate::multi::{Inner, for_each};
-use crate::upkeep::Round;
+use crate::upkeep::UpkeepRound;
 
 /// The pause after each attempt is a second longer than the one before, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
@@ -22,7 +22,7 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
     let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
     inner.parts.env.spawn("group-restoring", async move {
         let mut pause = Duration::ZERO;
-        while let Some(round) = Round::next(&weak, &env).await {
+        while let Some(round) = UpkeepRound::next(&weak, &env).await {
             let inner = &round.inner;
             let groups: Vec<u64> = inner.lock().restoring.keys().copied().collect();
             // After a shutdown there is no next round.

@@ -11,14 +11,14 @@ use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::Timestamp;
 
 use crate::multi::{AT_ONCE, Inner};
-use crate::upkeep::Round;
+use crate::upkeep::UpkeepRound;
 
 /// Starts the task, which ends with the groups. It is apart from the task of `upkeep`, because that may itself wait for the disk.
 pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
     let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
     inner.parts.env.spawn("group-disk", async move {
         let mut watch = DiskWatch { write: None, since: env.now() };
-        while let Some(Round { inner, .. }) = &Round::next(&weak, &env).await {
+        while let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await {
             // After a shutdown there is no next round.
             let _ = inner.changes.until_stopped(watch.check(inner)).await;
         }

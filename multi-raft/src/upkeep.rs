@@ -32,12 +32,12 @@ const RAISED_AT_ONCE: usize = 64;
 const RAISED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A round of upkeep. A shutdown waits until it is dropped, so that nothing uses the store afterwards.
-pub(crate) struct Round<C: RaftTypeConfig> {
+pub(crate) struct UpkeepRound<C: RaftTypeConfig> {
     pub(crate) inner: Arc<Inner<C>>,
     _change: Change,
 }
 
-impl<C: RaftTypeConfig> Round<C> {
+impl<C: RaftTypeConfig> UpkeepRound<C> {
     /// Waits for the next round. `None` if the groups were shut down or dropped.
     pub(crate) async fn next(groups: &Weak<Inner<C>>, env: &Env) -> Option<Self> {
         env.sleep(INTERVAL).await;
@@ -54,7 +54,7 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
         // Groups whose leader may have failed lately.
         let mut doubted = BTreeSet::new();
         for round in 0_u64.. {
-            let Some(Round { inner, .. }) = &Round::next(&weak, &env).await else { return };
+            let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await else { return };
             let work = async {
                 inner.end_removed().await;
                 doubted.extend(watched.look(inner).await);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::frame::{Frame, FrameDecoder, FrameError};
 use crate::traffic::Counters;
 use crate::turns::{Message, Turns};
-use crate::wire::Lane;
+use crate::wire::StreamKind;
 
 /// Pieces smaller than this are joined with the small pieces after them, so that many small messages need only one
 /// write.
@@ -99,7 +99,7 @@ pub(crate) struct FrameBody {
     was_empty: bool,
     ended: bool,
     /// Counts what is sent.
-    counters: Option<(Arc<Counters>, Lane)>,
+    counters: Option<(Arc<Counters>, StreamKind)>,
 }
 
 impl FrameBody {
@@ -131,7 +131,7 @@ impl FrameBody {
     }
 
     /// The same body, which counts what is sent.
-    pub(crate) fn counted(mut self, counters: Arc<Counters>, lane: Lane) -> Self {
+    pub(crate) fn counted(mut self, counters: Arc<Counters>, lane: StreamKind) -> Self {
         self.counters = Some((counters, lane));
         self
     }

@@ -10,7 +10,7 @@ use openraft_engine::NodeId;
 use tokio::time::Instant;
 
 use crate::lock;
-use crate::wire::Lane;
+use crate::wire::StreamKind;
 
 /// A [`Distribution`] has this many buckets. The last one begins at 2^30: in microseconds, that is 18 minutes.
 const BUCKETS: usize = 32;
@@ -163,7 +163,7 @@ pub(crate) struct LaneCounters {
 }
 
 impl Counters {
-    pub(crate) fn lane(&self, lane: Lane) -> &LaneCounters {
+    pub(crate) fn lane(&self, lane: StreamKind) -> &LaneCounters {
         &self.lanes[lane as usize]
     }
 
@@ -179,9 +179,9 @@ impl Counters {
 
     fn read(&self) -> PeerTraffic {
         PeerTraffic {
-            control: self.lane(Lane::Control).read(),
-            append: self.lane(Lane::Append).read(),
-            snapshot: self.lane(Lane::Snapshot).read(),
+            control: self.lane(StreamKind::Control).read(),
+            append: self.lane(StreamKind::Append).read(),
+            snapshot: self.lane(StreamKind::Snapshot).read(),
             refusals: lock(&self.refusals).clone(),
         }
     }

@@ -69,11 +69,11 @@ struct Inner {
     sending: Arc<Semaphore>,
     receiving: Arc<Semaphore>,
     kept_bytes: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<TransfersState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TransfersState {
     last: u64,
     under_way: BTreeMap<u64, (SnapshotTransfer, Instant)>,
     totals: SnapshotTotals,

@@ -60,23 +60,25 @@ pub(crate) const FIRST_GROUP: u64 = 0;
 
 /// The purpose of a stream. Each has its own path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum StreamKind {
     Control,
     Append,
     Snapshot,
 }
 
-impl Lane {
+impl StreamKind {
     pub(crate) fn path(self) -> &'static str {
         match self {
-            Lane::Control => "/raft/control",
-            Lane::Append => "/raft/append",
-            Lane::Snapshot => "/raft/snapshot",
+            StreamKind::Control => "/raft/control",
+            StreamKind::Append => "/raft/append",
+            StreamKind::Snapshot => "/raft/snapshot",
         }
     }
 
     pub(crate) fn from_path(path: &str) -> Option<Self> {
-        [Lane::Control, Lane::Append, Lane::Snapshot].into_iter().find(|lane| lane.path() == path)
+        [StreamKind::Control, StreamKind::Append, StreamKind::Snapshot]
+            .into_iter()
+            .find(|lane| lane.path() == path)
     }
 }
 

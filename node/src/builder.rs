@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use tokio::net::TcpListener;
 
 use crate::groups::States;
-use crate::machine::{AppMachine, Shared};
+use crate::machine::{AppMachine, SharedApp};
 use crate::parts::NodeNetwork;
 use crate::status::{Details, DiskCounters};
 use crate::{App, Node, NodeTypeConfig, NodeTypes, RaftNode, StartError, Token};
@@ -61,13 +61,13 @@ pub struct NodeBuilder<C: NodeTypeConfig, M> {
 
 /// The state machine is an [`App`], on sled or on an author's own store.
 pub struct OfApp<A: App> {
-    state: Shared<A>,
+    state: SharedApp<A>,
     states: States<A>,
-    place: Place<A>,
+    place: Storage<A>,
 }
 
 /// Where an application's node stores its data.
-enum Place<A: App> {
+enum Storage<A: App> {
     #[cfg(feature = "sled")]
     Directory {
         dir: PathBuf,
@@ -245,8 +245,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     #[cfg(feature = "sled")]
     pub(crate) fn in_directory(id: u64, dir: PathBuf) -> Self {
-        let place = Place::Directory { dir, options: SledOptions::new(id, "openraft") };
-        Self::new(OfApp { state: Shared::new(), states: States::new(), place })
+        let place = Storage::Directory { dir, options: SledOptions::new(id, "openraft") };
+        Self::new(OfApp { state: SharedApp::new(), states: States::new(), place })
     }
 
     pub(crate) fn on_store(
@@ -254,16 +254,16 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
         snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     ) -> Self {
-        let place = Place::Store(Store { identity, log, snapshots, groups: None, disk: Arc::new(|| None) });
-        Self::new(OfApp { state: Shared::new(), states: States::new(), place })
+        let place = Storage::Store(Store { identity, log, snapshots, groups: None, disk: Arc::new(|| None) });
+        Self::new(OfApp { state: SharedApp::new(), states: States::new(), place })
     }
 
     /// Keeps the node's [other groups](Node::groups) in `store`. A node in a directory keeps them there.
     pub fn group_store(mut self, store: Arc<dyn GroupStore<NodeTypes<A>>>) -> Self {
         match &mut self.machine.place {
-            Place::Store(place) => place.groups = Some(store),
+            Storage::Store(place) => place.groups = Some(store),
             #[cfg(feature = "sled")]
-            Place::Directory { .. } => {}
+            Storage::Directory { .. } => {}
         }
         self
     }
@@ -279,7 +279,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// Changes the options of the directory, such as the size of its cache. Has no effect with your own store.
     #[cfg(feature = "sled")]
     pub fn sled(mut self, change: impl FnOnce(&mut SledOptions<u64>)) -> Self {
-        if let Place::Directory { options, .. } = &mut self.machine.place {
+        if let Storage::Directory { options, .. } = &mut self.machine.place {
             change(options);
         }
         self
@@ -338,8 +338,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
         let id = match &self.machine.place {
             #[cfg(feature = "sled")]
-            Place::Directory { options, .. } => options.node_id,
-            Place::Store(store) => store.identity.identity().replica.node_id,
+            Storage::Directory { options, .. } => options.node_id,
+            Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let node = self.start_with(id, async |app: OfApp<A>| {
             let Store { identity, log, snapshots, groups, disk } = app.place.open().await?;
@@ -404,7 +404,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     }
 }
 
-impl<A: App> Place<A> {
+impl<A: App> Storage<A> {
     async fn open(self) -> Result<Store<A>, StartError> {
         match self {
             #[cfg(feature = "sled")]

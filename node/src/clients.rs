@@ -14,7 +14,7 @@ use openraft_client::shared::{LEADER_HEADER, POSTCARD};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Shared;
+use crate::machine::SharedApp;
 use crate::raft_node::Inner;
 use crate::{
     AdminError, AdminErrorCode, App, Consistency, NodeTypes, RaftNode, ReadError, WriteError, values,
@@ -23,7 +23,7 @@ use crate::{
 /// The node and its state. It does not keep the node alive.
 struct Served<A: App> {
     node: Weak<Inner<NodeTypes<A>>>,
-    state: Shared<A>,
+    state: SharedApp<A>,
 }
 
 impl<A: App> Clone for Served<A> {
@@ -40,7 +40,7 @@ impl<A: App> Served<A> {
 }
 
 /// `/session`, `/write` and `/read`.
-pub(crate) fn router<A: App>(node: &RaftNode<NodeTypes<A>>, state: Shared<A>) -> Router
+pub(crate) fn router<A: App>(node: &RaftNode<NodeTypes<A>>, state: SharedApp<A>) -> Router
 where
     A::Query: DeserializeOwned,
     A::Answer: Serialize,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
 use crate::arrival::Waiting;
-use crate::machine::{AppMachine, Shared, WeakShared};
+use crate::machine::{AppMachine, SharedApp, WeakShared};
 use crate::raft_node::{Inner, OfGroup};
 use crate::{
     App, Consistency, NodeStatus, NodeTypeConfig, NodeTypes, RaftNode, ReadError, ReadyError, WriteError,
@@ -42,7 +42,7 @@ impl<A: App> States<A> {
     pub(crate) fn machines(&self) -> StateMachines<NodeTypes<A>> {
         let states = self.clone();
         Box::new(move |group, snapshots| {
-            let state = Shared::new();
+            let state = SharedApp::new();
             let mut all = states.lock();
             // Now and then: there may be thousands.
             if all.len().is_power_of_two() {
@@ -184,7 +184,7 @@ impl<A: App> Groups<A> {
 pub struct Group<A: App> {
     group: u64,
     node: RaftNode<NodeTypes<A>>,
-    state: Shared<A>,
+    state: SharedApp<A>,
 }
 
 impl<A: App> Clone for Group<A> {

@@ -26,9 +26,9 @@ use crate::pipe;
 use crate::{App, NodeTypes};
 
 /// The application's state. The state machine shares it with the callers that read it.
-pub(crate) struct Shared<A>(Arc<RwLock<A>>);
+pub(crate) struct SharedApp<A>(Arc<RwLock<A>>);
 
-impl<A> Clone for Shared<A> {
+impl<A> Clone for SharedApp<A> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
@@ -38,12 +38,12 @@ impl<A> Clone for Shared<A> {
 pub(crate) struct WeakShared<A>(Weak<RwLock<A>>);
 
 impl<A> WeakShared<A> {
-    pub(crate) fn upgrade(&self) -> Option<Shared<A>> {
-        self.0.upgrade().map(Shared)
+    pub(crate) fn upgrade(&self) -> Option<SharedApp<A>> {
+        self.0.upgrade().map(SharedApp)
     }
 }
 
-impl<A: App> Shared<A> {
+impl<A: App> SharedApp<A> {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
@@ -64,7 +64,7 @@ impl<A: App> Shared<A> {
 }
 
 pub(crate) struct AppMachine<A: App> {
-    state: Shared<A>,
+    state: SharedApp<A>,
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
     sessions: ClientSessions<NodeTypes<A>>,
@@ -74,7 +74,7 @@ pub(crate) struct AppMachine<A: App> {
 }
 
 impl<A: App> AppMachine<A> {
-    pub(crate) fn new(state: Shared<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
+    pub(crate) fn new(state: SharedApp<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
         let sessions = ClientSessions::new();
         Self { state, snapshots, last_applied: None, sessions, read_back: Arc::default() }
     }
@@ -359,8 +359,8 @@ mod tests {
 
     type Snapshots = MemSnapshots<NodeTypes<Minutes>>;
 
-    fn machine(snapshots: &Snapshots) -> (AppMachine<Minutes>, Shared<Minutes>) {
-        let state = Shared::new();
+    fn machine(snapshots: &Snapshots) -> (AppMachine<Minutes>, SharedApp<Minutes>) {
+        let state = SharedApp::new();
         (AppMachine::new(state.clone(), Arc::new(snapshots.clone())), state)
     }
 

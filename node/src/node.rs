@@ -9,7 +9,7 @@ use openraft_core::{Fatal, Raft};
 
 use crate::builder::{NodeBuilder, OfApp};
 use crate::groups::{Groups, States};
-use crate::machine::Shared;
+use crate::machine::SharedApp;
 use crate::{App, Consistency, NodeStatus, NodeTypes, RaftNode, ReadError, ReadyError, WriteError};
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
@@ -18,7 +18,7 @@ use crate::{App, Consistency, NodeStatus, NodeTypes, RaftNode, ReadError, ReadyE
 /// It consists of a [`RaftNode`] and the application's state.
 pub struct Node<A: App> {
     node: RaftNode<NodeTypes<A>>,
-    state: Shared<A>,
+    state: SharedApp<A>,
     states: States<A>,
 }
 
@@ -51,7 +51,7 @@ impl<A: App> Node<A> {
         NodeBuilder::on_store(identity, log, snapshots)
     }
 
-    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: Shared<A>, states: States<A>) -> Self {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>, states: States<A>) -> Self {
         Self { node, state, states }
     }
 

@@ -18,9 +18,9 @@ pub(crate) trait Candidate: Send + Sync {
 
 /// The campaigns of one node. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct Campaigns(Arc<Mutex<State>>);
+pub(crate) struct Campaigns(Arc<Mutex<Tickets>>);
 
-struct State {
+struct Tickets {
     free: usize,
     /// In the order in which they came.
     waiting: VecDeque<Weak<dyn Candidate>>,
@@ -39,10 +39,10 @@ impl Drop for Ticket {
 
 impl Campaigns {
     pub(crate) fn new(tickets: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { free: tickets.max(1), waiting: VecDeque::new() })))
+        Self(Arc::new(Mutex::new(Tickets { free: tickets.max(1), waiting: VecDeque::new() })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Tickets> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

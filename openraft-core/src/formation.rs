@@ -92,13 +92,13 @@ pub struct Formation<C: RaftTypeConfig> {
     list: BTreeMap<C::NodeId, C::Node>,
     /// The cluster id that results from name and list.
     cluster_id: ClusterId,
-    state: Mutex<State<C::NodeId>>,
+    state: Mutex<FormationProgress<C::NodeId>>,
     /// Notified when the store of another node becomes known.
     news: Notify,
     status: watch::Sender<FormationStatus<C::NodeId>>,
 }
 
-struct State<NID> {
+struct FormationProgress<NID> {
     /// The stores that are recorded durably, as far as this process knows, including this node's own.
     known: BTreeMap<NID, StoreId>,
     /// The stores of the members, when the node belongs to a cluster.
@@ -123,7 +123,10 @@ impl<C: RaftTypeConfig> Formation<C> {
         Self {
             cluster_id: cluster_id(&cluster_name, &list),
             list,
-            state: Mutex::new(State { known: BTreeMap::from([(me.node_id, me.store_id)]), formed: None }),
+            state: Mutex::new(FormationProgress {
+                known: BTreeMap::from([(me.node_id, me.store_id)]),
+                formed: None,
+            }),
             news: Notify::new(),
             status: watch::Sender::new(FormationStatus { formed: false, peers }),
             identity,
@@ -312,7 +315,7 @@ impl<C: RaftTypeConfig> Formation<C> {
         });
     }
 
-    fn state(&self) -> MutexGuard<'_, State<C::NodeId>> {
+    fn state(&self) -> MutexGuard<'_, FormationProgress<C::NodeId>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -12,7 +12,7 @@ pub(crate) struct Gate {
 
 /// One of the messages that a [`Gate`] counts. When it is dropped, another one may enter.
 #[derive(Debug)]
-pub(crate) struct Place(Arc<Gate>);
+pub(crate) struct GatePermit(Arc<Gate>);
 
 impl Gate {
     /// A gate for at most `limit` messages.
@@ -21,16 +21,16 @@ impl Gate {
     }
 
     /// Counts one more message, or returns `None` if the limit is reached.
-    pub(crate) fn enter(self: &Arc<Self>) -> Option<Place> {
+    pub(crate) fn enter(self: &Arc<Self>) -> Option<GatePermit> {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.limit {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        Some(Place(self.clone()))
+        Some(GatePermit(self.clone()))
     }
 }
 
-impl Drop for Place {
+impl Drop for GatePermit {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }

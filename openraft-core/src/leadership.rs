@@ -48,20 +48,20 @@ pub enum LeadershipChange<C: RaftTypeConfig> {
 
 /// The part of the engine's state whose changes are reported to hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing<C: RaftTypeConfig> {
+pub(crate) struct LeaderView<C: RaftTypeConfig> {
     leader: Option<C::NodeId>,
     vote: VoteOf<C>,
     /// This node leads, and has applied an entry of its own leadership.
     gained: bool,
 }
 
-impl<C: RaftTypeConfig> Default for Standing<C> {
+impl<C: RaftTypeConfig> Default for LeaderView<C> {
     fn default() -> Self {
         Self { leader: None, vote: VoteOf::<C>::default(), gained: false }
     }
 }
 
-impl<C: RaftTypeConfig> Standing<C> {
+impl<C: RaftTypeConfig> LeaderView<C> {
     pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>) -> Self {
         let vote = engine.vote();
         let own_applied = engine.applied().is_some_and(|applied| applied.leader_id == vote.leader_id());
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> Standing<C> {
 /// The metrics that are published as soon as they change. They change seldom, and callers wait for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Headline<C: RaftTypeConfig> {
-    standing: Standing<C>,
+    standing: LeaderView<C>,
     /// This node's role while it knows no leader: it shows whether the node campaigns. Otherwise the role follows from
     /// `standing`.
     state: Option<ServerState>,
@@ -98,12 +98,12 @@ pub(crate) struct Headline<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Default for Headline<C> {
     fn default() -> Self {
-        Self { standing: Standing::default(), state: None, membership: None }
+        Self { standing: LeaderView::default(), state: None, membership: None }
     }
 }
 
 impl<C: RaftTypeConfig> Headline<C> {
-    pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, standing: Standing<C>) -> Self {
+    pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, standing: LeaderView<C>) -> Self {
         let state = standing.leader.is_none().then(|| engine.role());
         Self { standing, state, membership: engine.membership().log_id }
     }
@@ -113,7 +113,7 @@ impl<C: RaftTypeConfig> Headline<C> {
 pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<Inner<C>>);
 
 struct Inner<C: RaftTypeConfig> {
-    standing: Standing<C>,
+    standing: LeaderView<C>,
     /// The changes that wait for each hook. The queues have no limit, because leadership changes seldom.
     queues: LiteMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
     last_id: u64,
@@ -124,7 +124,7 @@ struct Inner<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Hooks<C> {
     pub(crate) fn new(using: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
-        let (standing, queues) = (Standing::default(), LiteMap::new());
+        let (standing, queues) = (LeaderView::default(), LiteMap::new());
         Arc::new(Self(Mutex::new(Inner { standing, queues, last_id: 0, using: Some(using) })))
     }
 
@@ -133,7 +133,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
     }
 
     /// Reports the changes since the last call to every hook.
-    pub(crate) fn tell(&self, now: Standing<C>) {
+    pub(crate) fn tell(&self, now: LeaderView<C>) {
         let mut inner = self.lock();
         for change in inner.standing.changes(&now) {
             for queue in inner.queues.values() {
@@ -148,7 +148,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
     /// the queues.
     pub(crate) fn end(&self) {
         let vote = self.lock().standing.vote;
-        self.tell(Standing { leader: None, vote, gained: false });
+        self.tell(LeaderView { leader: None, vote, gained: false });
         let mut inner = self.lock();
         inner.queues.clear();
         inner.using = None;
@@ -168,7 +168,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
             let Some(using) = inner.using.clone() else {
                 return LeadershipGuard { hooks: Weak::new(), id, ended };
             };
-            for change in Standing::default().changes(&inner.standing) {
+            for change in LeaderView::default().changes(&inner.standing) {
                 let _ = tx.send(change);
             }
             inner.queues.insert(id, tx);
@@ -237,8 +237,8 @@ mod tests {
     use super::*;
     use crate::T;
 
-    fn standing(leader: Option<u64>, vote: Vote<u64>, gained: bool) -> Standing<T> {
-        Standing { leader, vote, gained }
+    fn standing(leader: Option<u64>, vote: Vote<u64>, gained: bool) -> LeaderView<T> {
+        LeaderView { leader, vote, gained }
     }
 
     #[test]
@@ -247,8 +247,8 @@ mod tests {
         let (old, new) = (Vote::new_committed(2, 1), Vote::new_committed(5, 1));
         let follows = standing(Some(3), Vote::new_committed(4, 3), false);
         let (leads, settled) = (standing(Some(1), old, false), standing(Some(1), old, true));
-        let of = |from: Standing<T>, to: Standing<T>| from.changes(&to).collect::<Vec<_>>();
-        assert_eq!(of(Standing::default(), leads), [Changed { leader: Some(1), vote: old }]);
+        let of = |from: LeaderView<T>, to: LeaderView<T>| from.changes(&to).collect::<Vec<_>>();
+        assert_eq!(of(LeaderView::default(), leads), [Changed { leader: Some(1), vote: old }]);
         assert_eq!(of(leads, settled), [Gained { vote: old }]);
         assert_eq!(of(settled, settled), []);
         let to_other = [Lost { vote: old }, Changed { leader: Some(3), vote: follows.vote }];

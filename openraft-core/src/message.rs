@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::caller::WriteCaller;
 use crate::campaigns::Ticket;
-use crate::gate::Place;
+use crate::gate::GatePermit;
 use crate::{Fatal, ReadPolicy, WriteError};
 
 /// The reply to a write that was applied.
@@ -65,11 +65,11 @@ impl<C: RaftTypeConfig> Proposals<C> {
 /// peer has given up. So fast retries cannot make the core use more memory.
 pub(crate) struct PeerCall<T> {
     tx: oneshot::Sender<T>,
-    _place: Place,
+    _place: GatePermit,
 }
 
 impl<T> PeerCall<T> {
-    pub(crate) fn new(tx: oneshot::Sender<T>, place: Place) -> Self {
+    pub(crate) fn new(tx: oneshot::Sender<T>, place: GatePermit) -> Self {
         Self { tx, _place: place }
     }
 

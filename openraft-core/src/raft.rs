@@ -64,7 +64,7 @@ pub enum ReadPolicy {
 /// for unfinished calls. A network server that was given the node as a `RaftServer` has a handle too: stop that server
 /// as well, or call [`shutdown`](Raft::shutdown).
 pub struct Raft<C: RaftTypeConfig> {
-    pub(crate) shared: Arc<Shared<C>>,
+    pub(crate) shared: Arc<HandleState<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for Raft<C> {
@@ -80,7 +80,7 @@ impl<C: RaftTypeConfig> fmt::Debug for Raft<C> {
 }
 
 /// What all handles of a node share.
-pub(crate) struct Shared<C: RaftTypeConfig> {
+pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) me: ReplicaOf<C>,
     pub(crate) config: Arc<Config>,
     pub(crate) env: Env,
@@ -103,7 +103,7 @@ pub(crate) struct Shared<C: RaftTypeConfig> {
     pub(crate) waiting: Mutex<()>,
 }
 
-impl<C: RaftTypeConfig> Drop for Shared<C> {
+impl<C: RaftTypeConfig> Drop for HandleState<C> {
     fn drop(&mut self) {
         self.inbox.abandon();
     }

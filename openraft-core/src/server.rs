@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 
 use crate::Raft;
 use crate::core::REPAIR_BYTES;
-use crate::gate::Place;
+use crate::gate::GatePermit;
 use crate::log_reader::Intact;
 use crate::message::{PeerCall, RaftMsg};
-use crate::raft::Shared;
+use crate::raft::HandleState;
 
 impl<C: RaftTypeConfig> Raft<C> {
     /// Sends a peer's message to the core and waits for the answer. Refuses it if too many messages from peers wait
@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     fn ask_from<T: Send + 'static>(
         &self,
-        place: Place,
+        place: GatePermit,
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,
     ) -> BoxFuture<'static, Result<T, ServerError>> {
         let (tx, rx) = oneshot::channel();
@@ -52,7 +52,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 }
 
-fn stopped<C: RaftTypeConfig>(shared: Option<Arc<Shared<C>>>) -> ServerError {
+fn stopped<C: RaftTypeConfig>(shared: Option<Arc<HandleState<C>>>) -> ServerError {
     let cause = shared.map(|shared| Raft { shared }.fatal()).unwrap_or(crate::Fatal::Stopped);
     ServerError::Stopped(cause.to_string())
 }

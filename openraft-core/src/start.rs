@@ -22,10 +22,10 @@ use crate::inbox::{Inbox, Owned};
 use crate::leadership::Hooks;
 use crate::log_reader::LogReader;
 use crate::pending::PendingWrites;
-use crate::raft::Shared;
+use crate::raft::HandleState;
 use crate::restore::{Ask, Restoring, lacks_its_state};
 use crate::sleepers::Sleepers;
-use crate::state_machine::{Applier, Lane};
+use crate::state_machine::{Applier, StateMachineLane};
 use crate::tail::Tail;
 use crate::write_times::Counted;
 use crate::{Fatal, InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
@@ -131,7 +131,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let reader = Arc::new(LogReader::new(log.clone(), inbox.clone()));
 
         let keeps_sessions = state_machine.keeps_sessions();
-        let state_machine = Lane::new(Applier {
+        let state_machine = StateMachineLane::new(Applier {
             machine: state_machine,
             in_use: false,
             missing: None,
@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             fatal: fatal.clone(),
             work,
         });
-        let shared = Shared {
+        let shared = HandleState {
             me,
             env: env.clone(),
             budget,

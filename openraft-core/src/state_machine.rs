@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> StateMachineCommand<C> {
 /// The state machine has a task of its own, because it may be slow. There is one only while it has commands: a node may have
 /// thousands of idle groups. If a state machine can apply at once, the core calls it directly, provided that the task has nothing
 /// left to do for the core. Starting a task for every write would cost as much as the write.
-pub(crate) struct Lane<C: RaftTypeConfig>(Arc<Worker<C>>);
+pub(crate) struct StateMachineLane<C: RaftTypeConfig>(Arc<Worker<C>>);
 
 /// The commands for the state machine, and the task that carries them out.
 struct Worker<C: RaftTypeConfig> {
@@ -74,7 +74,7 @@ struct Commands<C: RaftTypeConfig> {
     closed: bool,
 }
 
-impl<C: RaftTypeConfig> Lane<C> {
+impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
         let access = applier.machine.snapshot_access();
         let (env, inbox) = (applier.env.clone(), applier.inbox.clone());
@@ -131,7 +131,7 @@ impl<C: RaftTypeConfig> Lane<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Lane<C> {
+impl<C: RaftTypeConfig> Drop for StateMachineLane<C> {
     /// The task completes what was ordered before.
     fn drop(&mut self) {
         self.0.commands().closed = true;

@@ -15,7 +15,7 @@ use crate::old_data;
 use crate::old_logs::{Head, OldLog};
 use crate::old_snapshots::OldSnapshot;
 use crate::queue::{Pending, Write};
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::store::SledStore;
 use crate::{OpenError, format, lock, logs, snapshot_dir};
 
@@ -145,7 +145,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
 /// Collects keys and values into batches for the writer.
 struct Output<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedStore,
     batch: Vec<Write>,
     bytes: usize,
     pending: VecDeque<Pending>,

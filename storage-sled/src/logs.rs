@@ -20,7 +20,7 @@ use crate::OpenError;
 use crate::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
 use crate::marker::{Marker, SEGMENTS};
 use crate::old_logs::{self, Head, OldLogError};
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 const DIR: &str = "log";
 /// How many bytes the upgrade submits before it waits for the disk.
@@ -58,7 +58,7 @@ pub(crate) fn open<C: RaftTypeConfig>(store: &Path, create: bool) -> Result<LogS
 }
 
 /// Copies the logs from sled into new segments. They count when the marker is replaced.
-pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &Shared) -> Result<LogStore<C>, OpenError> {
+pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &SharedStore) -> Result<LogStore<C>, OpenError> {
     let dir = &shared.dir;
     let heads = old_logs::heads::<C>(shared.db()).map_err(|e| OpenError::damaged(dir, e))?;
     let bytes: u64 = heads.values().map(|head| head.log_bytes).sum();

@@ -8,7 +8,7 @@ use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
 
 use crate::OpenError;
 use crate::format::{self, Damage};
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::snapshot_dir;
 use crate::snapshot_file::{FileWriter, Manifest};
 
@@ -23,7 +23,7 @@ enum OldSnapshotError {
 
 /// Copies the current snapshot of each group into a file. One with a damaged description is lost: its group needs that of
 /// another member. Damaged content stays damaged.
-pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &Shared) -> Result<(), OpenError> {
+pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &SharedStore) -> Result<(), OpenError> {
     let dir = &shared.dir;
     let io = |error| OpenError::io(dir, "moving a snapshot from sled into a file", error);
     // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
@@ -64,7 +64,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &Shared) -> Result<(), OpenErro
 
 /// The number and the manifest of the current snapshot, as `key` and `value` name it.
 fn find<C: RaftTypeConfig>(
-    shared: &Shared,
+    shared: &SharedStore,
     group: u64,
     key: &[u8],
     value: &[u8],

@@ -45,7 +45,7 @@ impl Pending {
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     items: VecDeque<Submission>,
     failed: Option<StorageError>,
     closed: bool,
@@ -53,7 +53,7 @@ struct State {
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     work: Condvar,
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Taken {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         // A poisoned lock can be used: no function in this file panics between two changes that belong together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! `Shared`: the values that the handles of a store share with its writer, such as the database and the queue.
+//! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the queue.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -47,7 +47,7 @@ impl Limits {
     }
 }
 
-pub(crate) struct Shared {
+pub(crate) struct SharedStore {
     pub(crate) dir: PathBuf,
     pub(crate) limits: Limits,
     pub(crate) queue: Queue,
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     _lock: File,
 }
 
-impl Shared {
+impl SharedStore {
     pub(crate) fn new(
         dir: &Path,
         marker: Marker,
@@ -84,7 +84,7 @@ impl Shared {
     }
 
     pub(crate) fn db(&self) -> &sled::Db {
-        self.db.as_ref().expect("the database is closed only when `Shared` is dropped")
+        self.db.as_ref().expect("the database is closed only when `SharedStore` is dropped")
     }
 
     /// Must be called before anything is written that contains `version`. It changes the marker, so that releases which
@@ -151,7 +151,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for SharedStore {
     fn drop(&mut self) {
         // sled syncs again when it is dropped, and panics if that fails. This can happen after a failed barrier.
         // Nothing depends on this sync, and the callers already have the error of the barrier.

@@ -16,7 +16,7 @@ use openraft_adapters::{
 };
 use openraft_log_store::system::{in_background, locked};
 
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::snapshot_dir::{self, Found};
 use crate::snapshot_file::SnapshotFile;
 use crate::snapshot_io::{Output, Sink, SnapshotWriter, Source};
@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig> Drop for Stored<C> {
     }
 }
 
-struct State<C: RaftTypeConfig> {
+struct SnapshotsState<C: RaftTypeConfig> {
     current: Option<Arc<Stored<C>>>,
     /// A snapshot that was received completely, but is not installed yet.
     received: Option<Arc<Stored<C>>>,
@@ -69,14 +69,14 @@ struct State<C: RaftTypeConfig> {
 }
 
 struct Group<C: RaftTypeConfig> {
-    state: Mutex<State<C>>,
+    state: Mutex<SnapshotsState<C>>,
     /// Locked while the current snapshot is replaced, which takes as long as the disk needs.
     replacing: Mutex<()>,
 }
 
 impl<C: RaftTypeConfig> Group<C> {
     fn new(current: Option<Arc<Stored<C>>>, next_number: u64) -> Arc<Self> {
-        let state = Mutex::new(State { current, received: None, next_number });
+        let state = Mutex::new(SnapshotsState { current, received: None, next_number });
         Arc::new(Self { state, replacing: Mutex::new(()) })
     }
 }
@@ -240,10 +240,10 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     /// Runs `step` on a blocking thread, and no other one for this group meanwhile.
     async fn replace(
         &self,
-        step: impl FnOnce(&Shared) -> Result<(), StorageError> + Send + 'static,
+        step: impl FnOnce(&SharedStore) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
         let of_group = self.of_group.clone();
-        let step = move |shared: &Shared| {
+        let step = move |shared: &SharedStore| {
             let _replacing = locked(&of_group.replacing);
             step(shared)
         };
@@ -254,7 +254,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     /// the new one was received and the current one cannot be read.
     fn make_current(
         &self,
-        shared: &Shared,
+        shared: &SharedStore,
         stored: Arc<Stored<C>>,
         was_received: bool,
     ) -> Result<bool, StorageError> {
@@ -276,7 +276,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     }
 }
 
-fn failed(shared: &Shared, action: &str, error: &io::Error) -> StorageError {
+fn failed(shared: &SharedStore, action: &str, error: &io::Error) -> StorageError {
     StorageError::new(format!("{action} a snapshot in {}", shared.dir.display()), error)
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf, SnapshotSink, SnapshotSource, StorageError};
 use openraft_log_store::system::{in_background, read_at};
 
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::snapshot::{SledSnapshots, Stored};
 use crate::snapshot_dir;
 use crate::snapshot_file::{self, FileWriter, WRITE_BYTES};
@@ -27,7 +27,7 @@ enum OutputFile {
 
 impl OutputFile {
     /// The file for the next write, if the disk has room for it.
-    fn open(self, shared: &Shared) -> io::Result<FileWriter> {
+    fn open(self, shared: &SharedStore) -> io::Result<FileWriter> {
         let (room, needed) = (shared.room(), shared.room_for_snapshot());
         if room < needed {
             let (left, needed) = (room >> 20, needed >> 20);
@@ -63,7 +63,7 @@ impl<C: RaftTypeConfig> Output<C> {
             return Ok(());
         }
         let buffer = mem::take(&mut self.buffer);
-        let write = move |_: &Shared, mut file: FileWriter| {
+        let write = move |_: &SharedStore, mut file: FileWriter| {
             file.write(&buffer)?;
             file.write(&content)?;
             Ok(file)
@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> Output<C> {
     /// Writes the rest. The snapshot is durable when this returns, but it is not the current one.
     async fn finish(mut self) -> Result<Arc<Stored<C>>, StorageError> {
         let (buffer, meta, handle) = (mem::take(&mut self.buffer), self.meta.clone(), self.handle.clone());
-        let finish = move |shared: &Shared, mut file: FileWriter| {
+        let finish = move |shared: &SharedStore, mut file: FileWriter| {
             file.write(&buffer)?;
             // This must come before the manifest, which contains the version.
             shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
@@ -98,10 +98,10 @@ impl<C: RaftTypeConfig> Output<C> {
     /// Passes the file to `step`, on a blocking thread.
     async fn with_file<R: Send + 'static>(
         &mut self,
-        step: impl FnOnce(&Shared, FileWriter) -> io::Result<R> + Send + 'static,
+        step: impl FnOnce(&SharedStore, FileWriter) -> io::Result<R> + Send + 'static,
     ) -> Result<R, StorageError> {
         let file = mem::replace(&mut self.file, OutputFile::Lost);
-        let work = move |shared: &Shared| {
+        let work = move |shared: &SharedStore| {
             file.open(shared).and_then(|file| step(shared, file)).map_err(|error| {
                 let dir = snapshot_dir::dir(&shared.dir);
                 StorageError::new(format!("writing a snapshot to {}", dir.display()), &error)
@@ -225,7 +225,7 @@ impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
         let failed = move |what: &str, cause: &dyn std::error::Error| {
             StorageError::message(format!("reading {what} of group {group}"), cause)
         };
-        let read = move |_: &Shared| {
+        let read = move |_: &SharedStore| {
             let path = snapshot.path().display();
             let file = match opened.get() {
                 Some(file) => file,

@@ -23,7 +23,7 @@ use crate::metrics::SledMetrics;
 use crate::old_data;
 use crate::old_snapshots;
 use crate::queue::{Submission, Work};
-use crate::shared::{Limits, Shared};
+use crate::shared::{Limits, SharedStore};
 use crate::snapshot::{Registry, SledSnapshots};
 use crate::snapshot_dir;
 use crate::writer::Writer;
@@ -74,7 +74,7 @@ pub struct SledStore<C: RaftTypeConfig> {
 pub(crate) struct Handle<C: RaftTypeConfig> {
     /// Closed before `shared`, which unlocks the directory.
     pub(crate) logs: LogStore<C>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedStore>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -188,7 +188,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let db = open_sled(dir, cache_bytes, segment_size)?;
         let barrier = File::open(dir.join("db")).map_err(|e| OpenError::io(dir, "opening sled's file", e))?;
         let limits = Limits::of_segment(segment_size);
-        let shared = Arc::new(Shared::new(dir, marker.clone(), db, barrier, lock, limits));
+        let shared = Arc::new(SharedStore::new(dir, marker.clone(), db, barrier, lock, limits));
 
         let identity = match new {
             Some(identity) => IdentityState::create(&shared, identity)?,
@@ -364,7 +364,7 @@ impl<C: RaftTypeConfig> Handle<C> {
     /// Runs `work` on a blocking thread. The store stays open until it is done.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Shared) -> Result<T, StorageError> + Send + 'static,
+        work: impl FnOnce(&SharedStore) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let handle = self.clone();
         blocking(move || work(&handle.shared)).await?

@@ -28,7 +28,7 @@ use openraft_adapters::{StorageError, panic_text};
 use crate::metrics::Counters;
 use crate::old_data;
 use crate::queue::{Submission, Taken, Work, Write};
-use crate::shared::{Limits, Shared};
+use crate::shared::{Limits, SharedStore};
 
 /// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for the last.
 const ROUND_BYTES: u64 = 2 << 20;
@@ -58,7 +58,7 @@ impl WriteSet {
 }
 
 pub(crate) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<SharedStore>,
     set: WriteSet,
     /// sled's count of log bytes at the last barrier.
     barrier_at: u64,
@@ -69,7 +69,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedStore>) -> Self {
         let barrier_at = shared.position();
         Self { shared, set: WriteSet::default(), barrier_at, old_data: false, waits_for_room: false }
     }
@@ -267,12 +267,12 @@ mod tests {
     openraft_adapters::declare_raft_types!(T: D = Vec<u8>);
 
     /// A new database whose file accepts all writes, but cannot be synced.
-    fn without_sync(dir: &Path) -> Arc<Shared> {
+    fn without_sync(dir: &Path) -> Arc<SharedStore> {
         const SEGMENT: usize = 1 << 20;
         let config = sled::Config::new().path(dir).segment_size(SEGMENT).flush_every_ms(None);
         let (barrier, lock) = (File::open("/dev/null").unwrap(), File::open("/dev/null").unwrap());
         let (marker, limits) = (Marker::sample(SEGMENT), Limits::of_segment(SEGMENT));
-        Arc::new(Shared::new(dir, marker, config.open().unwrap(), barrier, lock, limits))
+        Arc::new(SharedStore::new(dir, marker, config.open().unwrap(), barrier, lock, limits))
     }
 
     #[test]

@@ -13,10 +13,10 @@ use crate::cluster::Names;
 
 /// Holds up a state machine. Clones are the same brake.
 #[derive(Clone, Debug)]
-pub struct Brake(watch::Sender<State>, Arc<Mutex<Vec<u64>>>);
+pub struct Brake(watch::Sender<BrakeState>, Arc<Mutex<Vec<u64>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum State {
+enum BrakeState {
     Free,
     Held,
     InstallHeld,
@@ -25,24 +25,24 @@ enum State {
 
 impl Default for Brake {
     fn default() -> Self {
-        Self(watch::Sender::new(State::Free), Arc::default())
+        Self(watch::Sender::new(BrakeState::Free), Arc::default())
     }
 }
 
 impl Brake {
     /// From now on no batch is begun, and no snapshot written or installed.
     pub fn pull(&self) {
-        self.0.send_replace(State::Held);
+        self.0.send_replace(BrakeState::Held);
     }
 
     /// From now on no snapshot is installed.
     pub fn hold_installation(&self) {
-        self.0.send_replace(State::InstallHeld);
+        self.0.send_replace(BrakeState::InstallHeld);
     }
 
     /// Goes on.
     pub fn release(&self) {
-        self.0.send_replace(State::Free);
+        self.0.send_replace(BrakeState::Free);
     }
 
     /// Whether the state machine waits for the release.
@@ -52,7 +52,7 @@ impl Brake {
 
     /// The next snapshot panics while it is written.
     pub fn spoil_next_snapshot(&self) {
-        self.0.send_replace(State::PanicsOnce);
+        self.0.send_replace(BrakeState::PanicsOnce);
     }
 
     /// What each batch applied so far weighed.
@@ -62,7 +62,7 @@ impl Brake {
 
     async fn passed(&self) {
         // The sender is held here, so the wait ends only with the release.
-        let _ = self.0.subscribe().wait_for(|state| *state != State::Held).await;
+        let _ = self.0.subscribe().wait_for(|state| *state != BrakeState::Held).await;
     }
 }
 
@@ -126,7 +126,7 @@ impl<M: RaftStateMachine<Names>> RaftStateMachine<Names> for Braked<M> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Names>) -> Result<(), StorageError> {
-        let held = |state: &State| matches!(state, State::Held | State::InstallHeld);
+        let held = |state: &BrakeState| matches!(state, BrakeState::Held | BrakeState::InstallHeld);
         let _ = self.brake.0.subscribe().wait_for(|state| !held(state)).await;
         self.machine.install_snapshot(meta).await
     }
@@ -141,7 +141,11 @@ struct BrakedBuilder {
 impl SnapshotBuilder<Names> for BrakedBuilder {
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<Names>, StorageError> {
         self.brake.passed().await;
-        if self.brake.0.send_if_modified(|state| std::mem::replace(state, State::Free) == State::PanicsOnce) {
+        if self
+            .brake
+            .0
+            .send_if_modified(|state| std::mem::replace(state, BrakeState::Free) == BrakeState::PanicsOnce)
+        {
             panic!("a snapshot that cannot be written");
         }
         self.builder.build().await

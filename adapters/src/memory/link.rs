@@ -13,7 +13,7 @@ use openraft_engine::{
 use tokio::sync::oneshot;
 
 use super::faults::{Fate, MessageKind, Transit};
-use super::router::{Shared, Way, gone};
+use super::router::{RouterState, Way, gone};
 use super::stream::{FaultyStream, OpenStream};
 use crate::{
     AppendEntriesRequest, AppendStream, Env, LogPart, NetworkError, RaftNetwork, RaftServer, RaftTypeConfig,
@@ -26,7 +26,7 @@ const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 
 /// The connection from one node to another.
 pub(super) struct MemNetwork<C: RaftTypeConfig> {
-    pub(super) shared: Arc<Shared<C>>,
+    pub(super) shared: Arc<RouterState<C>>,
     pub(super) from: C::NodeId,
     pub(super) to: C::NodeId,
     pub(super) group: u64,

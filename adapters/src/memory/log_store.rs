@@ -37,7 +37,7 @@ use crate::{
 /// # }
 /// ```
 pub struct MemDisk<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<SharedDisk<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for MemDisk<C> {
@@ -58,13 +58,13 @@ impl<C: RaftTypeConfig> fmt::Debug for MemDisk<C> {
     }
 }
 
-struct Shared<C: RaftTypeConfig> {
+struct SharedDisk<C: RaftTypeConfig> {
     disk: Mutex<Disk<C>>,
     /// Notified when a held disk gets a write.
     submitted: Notify,
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: RaftTypeConfig> SharedDisk<C> {
     fn lock(&self) -> MutexGuard<'_, Disk<C>> {
         self.disk.lock().expect("no code panics while it holds the disk")
     }
@@ -171,7 +171,7 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     fn with(held: Option<Held<C>>) -> Self {
         let (log, damage) = (Log::default(), Damage::default());
         let disk = Disk { life: 0, log, hint: None, held, failed: None, unreadable: None, damage };
-        Self { shared: Arc::new(Shared { disk: Mutex::new(disk), submitted: Notify::new() }) }
+        Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new() }) }
     }
 
     /// Opens the store. Writes that are not flushed yet are lost. A store that was opened before fails from now on, as
@@ -326,7 +326,7 @@ fn closed() -> StorageError {
 /// A log store in memory, opened by [`MemDisk::open`]. It shares the entries with the caller of `append`, and neither
 /// copies nor encodes them.
 pub struct MemLogStore<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<SharedDisk<C>>,
     life: u64,
 }
 
@@ -433,7 +433,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
 }
 
 struct MemLogReader<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<SharedDisk<C>>,
     life: u64,
 }
 

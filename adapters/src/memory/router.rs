@@ -34,10 +34,10 @@ use crate::{
 /// # }
 /// ```
 pub struct MemRouter<C: RaftTypeConfig> {
-    pub(super) shared: Arc<Shared<C>>,
+    pub(super) shared: Arc<RouterState<C>>,
 }
 
-pub(super) struct Shared<C: RaftTypeConfig> {
+pub(super) struct RouterState<C: RaftTypeConfig> {
     topology: Mutex<Topology<C>>,
     /// Counts the changes of the topology, so that a stream need not check it for every message.
     version: AtomicU64,
@@ -88,7 +88,7 @@ impl<C: RaftTypeConfig> MemRouter<C> {
             cuts: BTreeSet::new(),
             faults: None,
         };
-        Self { shared: Arc::new(Shared { topology: Mutex::new(topology), version: AtomicU64::new(0) }) }
+        Self { shared: Arc::new(RouterState { topology: Mutex::new(topology), version: AtomicU64::new(0) }) }
     }
 
     /// The network for the node `node`, at first for its group 0. Its time limits and delays use the clock of `env`.
@@ -196,7 +196,7 @@ pub(super) enum Way<C: RaftTypeConfig> {
     Faulty,
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: RaftTypeConfig> RouterState<C> {
     fn lock(&self) -> MutexGuard<'_, Topology<C>> {
         self.topology.lock().expect("`Faults::fate` must not panic")
     }
@@ -239,7 +239,7 @@ pub(super) fn gone(target: impl fmt::Display) -> NetworkError {
 
 /// Makes the connections of one node. See [`MemRouter::factory`].
 pub struct MemNetworkFactory<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<RouterState<C>>,
     node: C::NodeId,
     group: u64,
     env: Env,

@@ -54,19 +54,19 @@ pub trait MemApp<C: RaftTypeConfig>:
 /// assert_eq!(reader.with(|sum| sum.0), 0);
 /// ```
 pub struct MemStateMachine<C: RaftTypeConfig, A> {
-    state: Arc<Mutex<State<C, A>>>,
+    state: Arc<Mutex<MachineState<C, A>>>,
     snapshots: MemSnapshots<C>,
     keeps_sessions: bool,
 }
 
 #[derive(Clone)]
-struct State<C: RaftTypeConfig, A> {
+struct MachineState<C: RaftTypeConfig, A> {
     last_applied: Option<LogIdOf<C>>,
     sessions: ClientSessions<C>,
     app: A,
 }
 
-fn lock<C: RaftTypeConfig, A>(state: &Mutex<State<C, A>>) -> MutexGuard<'_, State<C, A>> {
+fn lock<C: RaftTypeConfig, A>(state: &Mutex<MachineState<C, A>>) -> MutexGuard<'_, MachineState<C, A>> {
     state.lock().expect("the application does not panic while it applies or is read")
 }
 
@@ -85,8 +85,11 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
     /// The state machine of a node that already has `snapshots`, for example after a restart. It restores the current
     /// one when the core calls `last_applied`.
     pub fn open(snapshots: MemSnapshots<C>) -> Self {
-        let state =
-            State { last_applied: None, sessions: ClientSessions::without_replies(), app: A::default() };
+        let state = MachineState {
+            last_applied: None,
+            sessions: ClientSessions::without_replies(),
+            app: A::default(),
+        };
         Self { state: Arc::new(Mutex::new(state)), snapshots, keeps_sessions: false }
     }
 
@@ -115,7 +118,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
     fn execute<T>(
         &self,
         entries: &EntryRange<C>,
-        apply: impl Fn(&mut State<C, A>, &Entry<C>) -> Option<T>,
+        apply: impl Fn(&mut MachineState<C, A>, &Entry<C>) -> Option<T>,
     ) -> Result<Vec<T>, StorageError> {
         let mut state = lock(&self.state);
         let mut replies = Vec::with_capacity(entries.len());
@@ -149,7 +152,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
         let version = meta.membership.membership.version();
         sessions.read(version, &mut content).map_err(|e| StorageError::new(action(), &e))?;
         let app = restore_app(content).map_err(|e| StorageError::message(action(), e))?;
-        *lock(&self.state) = State { last_applied: meta.last_log_id, sessions, app };
+        *lock(&self.state) = MachineState { last_applied: meta.last_log_id, sessions, app };
         Ok(())
     }
 }
@@ -167,7 +170,7 @@ impl<C: RaftTypeConfig, A> fmt::Debug for MemStateMachine<C, A> {
 
 /// Reads the state of a [`MemStateMachine`]. It is cheap to clone.
 pub struct MemStateReader<C: RaftTypeConfig, A> {
-    state: Arc<Mutex<State<C, A>>>,
+    state: Arc<Mutex<MachineState<C, A>>>,
 }
 
 impl<C: RaftTypeConfig, A> Clone for MemStateReader<C, A> {
@@ -223,7 +226,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> RaftStateMachine<C> for MemStateMachine<C,
         &mut self,
         entries: EntryRange<C>,
     ) -> Result<Vec<SessionResult<C>>, StorageError> {
-        self.execute(&entries, |State { sessions, app, .. }, entry| {
+        self.execute(&entries, |MachineState { sessions, app, .. }, entry| {
             sessions.apply(entry, |proposal| app.apply(entry.log_id, proposal))
         })
     }
@@ -270,7 +273,7 @@ impl<C: RaftTypeConfig, A: MemApp<C>> RaftStateMachine<C> for MemStateMachine<C,
 }
 
 struct Builder<C: RaftTypeConfig, A> {
-    view: State<C, A>,
+    view: MachineState<C, A>,
     membership: StoredMembershipOf<C>,
     snapshots: MemSnapshots<C>,
 }

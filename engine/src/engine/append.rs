@@ -14,7 +14,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// here.
     pub fn handle_heartbeat(&mut self, now: Timestamp, token: u64, request: HeartbeatRequest<NID>) {
         self.enter("handle_heartbeat");
-        let sender = Sender { from: request.from, admitted: request.admitted, to: request.to };
+        let sender = Envelope { from: request.from, admitted: request.admitted, to: request.to };
         if !self.accept_leader(now, &sender, request.vote) {
             return self.send_heartbeat_reply(token, request.position, None);
         }
@@ -55,7 +55,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ) {
         self.enter("handle_append");
         let position = header.position;
-        let sender = Sender::of_append(&header);
+        let sender = Envelope::of_append(&header);
         if !self.listens_to(&sender) {
             return self.refuse_append(token, position, AppendResult::Refused);
         }
@@ -105,7 +105,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// "busy".
     pub fn handle_append_refused_busy(&mut self, now: Timestamp, token: u64, header: AppendHeader<NID>) {
         self.enter("handle_append_refused_busy");
-        let sender = Sender::of_append(&header);
+        let sender = Envelope::of_append(&header);
         if !self.listens_to(&sender) {
             return self.refuse_append(token, header.position, AppendResult::Refused);
         }
@@ -121,7 +121,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ///
     /// A node that is in no cluster yet accepts the message too, and becomes a member through its entries: a leader
     /// that names this store has admitted it. A wiped node has a new store, which no leader names.
-    pub(super) fn listens_to(&mut self, sender: &Sender<NID>) -> bool {
+    pub(super) fn listens_to(&mut self, sender: &Envelope<NID>) -> bool {
         self.note_addressee(sender);
         sender.to == self.config.replica.store_id
             && !self.contradicts(&sender.from, sender.admitted)
@@ -129,7 +129,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Follows the leader with this vote, unless the vote is invalid or outdated. Returns whether this node follows it.
-    pub(super) fn accept_leader(&mut self, now: Timestamp, sender: &Sender<NID>, vote: Vote<NID>) -> bool {
+    pub(super) fn accept_leader(&mut self, now: Timestamp, sender: &Envelope<NID>, vote: Vote<NID>) -> bool {
         if !vote.committed
             || vote.node_id != sender.from.node_id
             || vote.node_id == self.id()
@@ -218,13 +218,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 }
 
 /// The sender of a leader's message, and the store for which the message is meant.
-pub(super) struct Sender<NID> {
+pub(super) struct Envelope<NID> {
     pub(super) from: Replica<NID>,
     pub(super) admitted: Option<LogId<NID>>,
     pub(super) to: StoreId,
 }
 
-impl<NID: Copy> Sender<NID> {
+impl<NID: Copy> Envelope<NID> {
     fn of_append(header: &AppendHeader<NID>) -> Self {
         Self { from: header.from, admitted: header.admitted, to: header.to }
     }

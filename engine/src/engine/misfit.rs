@@ -1,7 +1,7 @@
 //! `Misfit`: why this node's directory cannot take part in its cluster, though the node is a member.
 
 use super::Engine;
-use super::append::Sender;
+use super::append::Envelope;
 use crate::{Node, NodeId, vote};
 
 /// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. Remove the
@@ -38,7 +38,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Notes whether a leader's message is meant for another store of this node.
-    pub(super) fn note_addressee(&mut self, sender: &Sender<NID>) {
+    pub(super) fn note_addressee(&mut self, sender: &Envelope<NID>) {
         self.timing.other_store = self.is_initialized() && sender.to != self.config.replica.store_id;
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshots and purges: when to build a snapshot, which entries may then be purged, and the installation of a leader's
 //! snapshot.
 
-use super::append::Sender;
+use super::append::Envelope;
 use super::state::{Installing, Role, WaitingKind};
 use super::{Engine, NUMBER_MAX};
 use crate::{
@@ -160,7 +160,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && header.meta.membership.log_id.is_some_and(|stated| precedes(&stated, &last))
             && last.leader_id <= header.vote.leader_id()
             && last.index <= NUMBER_MAX;
-        let sender = Sender { from: header.from, admitted: header.admitted, to: header.to };
+        let sender = Envelope { from: header.from, admitted: header.admitted, to: header.to };
         if !sound || !self.listens_to(&sender) {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }

@@ -120,7 +120,7 @@ pub struct SnapshotTooOld {
 
 /// Everything that decides what is sent next, except the time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct State<NID> {
+struct SenderState<NID> {
     progress: Progress<NID>,
     leader: LeaderNews<NID>,
     /// The positions of the unanswered heartbeats, the oldest first.
@@ -181,7 +181,7 @@ struct Sent {
 #[derive(Clone, Debug)]
 pub struct Sender<NID> {
     config: SenderConfig<NID>,
-    state: State<NID>,
+    state: SenderState<NID>,
     timing: Timing,
 }
 
@@ -190,7 +190,7 @@ impl<NID: NodeId> Sender<NID> {
     pub fn new(config: SenderConfig<NID>) -> Self {
         let pause = || Backoff::new(config.pace.backoff_min, config.pace.backoff_max);
         Self {
-            state: State {
+            state: SenderState {
                 progress: Progress::new(config.last, config.windows),
                 leader: LeaderNews {
                     last: config.last,

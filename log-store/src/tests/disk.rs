@@ -13,9 +13,9 @@ use rand::{Rng, SeedableRng};
 use crate::disk::{Disk, SegmentFile};
 use crate::locked;
 
-pub(crate) struct MemoryDisk(Arc<Mutex<State>>);
+pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
 
-struct State {
+struct DiskState {
     files: BTreeMap<u64, Content>,
     /// Created or removed since the directory was synced. A removed one has its content here.
     created: Vec<u64>,
@@ -67,7 +67,7 @@ impl Content {
     }
 }
 
-impl State {
+impl DiskState {
     fn step(&mut self) -> io::Result<()> {
         self.power = self.power.checked_sub(1).ok_or_else(|| io::Error::other("the power is off"))?;
         Ok(())
@@ -81,7 +81,7 @@ impl State {
 impl MemoryDisk {
     pub(crate) fn new(seed: u64) -> Self {
         let random = SmallRng::seed_from_u64(seed);
-        let state = State {
+        let state = DiskState {
             files: BTreeMap::new(),
             created: Vec::new(),
             removed: Vec::new(),
@@ -223,7 +223,7 @@ impl Disk for MemoryDisk {
 struct MemoryFile {
     id: u64,
     len: u64,
-    disk: Arc<Mutex<State>>,
+    disk: Arc<Mutex<DiskState>>,
 }
 
 impl SegmentFile for MemoryFile {

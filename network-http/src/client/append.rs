@@ -18,7 +18,7 @@ use super::peer::Peer;
 use crate::frame::{Frame, Kind};
 use crate::handshake;
 use crate::turns::Full;
-use crate::wire::{self, Lane, WireError};
+use crate::wire::{self, StreamKind, WireError};
 
 /// A stream of appends. With the first message, it joins the connection that its group uses.
 ///
@@ -31,7 +31,7 @@ use crate::wire::{self, Lane, WireError};
 pub(crate) struct HttpAppendStream<C: RaftTypeConfig> {
     peer: Peer<C>,
     within: Duration,
-    state: State<C>,
+    state: StreamState<C>,
     /// Messages without an answer, oldest first.
     waiting: VecDeque<Waiting>,
     last_reply: Option<Instant>,
@@ -45,7 +45,7 @@ struct Waiting {
     may_take: Duration,
 }
 
-enum State<C: RaftTypeConfig> {
+enum StreamState<C: RaftTypeConfig> {
     Unused,
     Running(Share<C>),
     Broken(NetworkError),
@@ -53,12 +53,19 @@ enum State<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> HttpAppendStream<C> {
     pub(crate) fn new(peer: Peer<C>, within: Duration) -> Self {
-        Self { peer, within, state: State::Unused, waiting: VecDeque::new(), last_reply: None, timer: None }
+        Self {
+            peer,
+            within,
+            state: StreamState::Unused,
+            waiting: VecDeque::new(),
+            last_reply: None,
+            timer: None,
+        }
     }
 
     /// Breaks the stream. Its messages that were not sent yet are dropped.
     fn fail(&mut self, error: NetworkError) -> NetworkError {
-        self.state = State::Broken(error.clone());
+        self.state = StreamState::Broken(error.clone());
         self.waiting.clear();
         error
     }
@@ -86,10 +93,10 @@ impl<C: RaftTypeConfig> HttpAppendStream<C> {
     /// The answer to the oldest message did not come in time.
     fn too_late(&mut self) -> NetworkError {
         let error = self.peer.timed_out(self.within);
-        if let (State::Running(share), Some(oldest)) = (&self.state, self.waiting.front())
+        if let (StreamState::Running(share), Some(oldest)) = (&self.state, self.waiting.front())
             && !share.has_answered_since(oldest.sent)
         {
-            self.peer.route.broke(Lane::Append, &error);
+            self.peer.route.broke(StreamKind::Append, &error);
             share.end_connection(&error);
         }
         self.fail(error)
@@ -131,7 +138,7 @@ impl<C: RaftTypeConfig> HttpAppendStream<C> {
         if let Some(Waiting { bytes, sent, .. }) = self.waiting.pop_front() {
             let since = self.last_reply.map_or(sent, |reply| reply.max(sent));
             self.peer.route.answered(bytes, now - since);
-            self.peer.route.counters.lane(Lane::Append).answered(now - sent);
+            self.peer.route.counters.lane(StreamKind::Append).answered(now - sent);
         }
         self.last_reply = Some(now);
         Ok(reply)
@@ -152,16 +159,16 @@ impl<C: RaftTypeConfig> HttpAppendStream<C> {
 #[async_trait]
 impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
-        if let State::Unused = self.state {
+        if let StreamState::Unused = self.state {
             match self.peer.route.appends(self.peer.group).and_then(|connection| connection.join()) {
-                Ok(share) => self.state = State::Running(share),
+                Ok(share) => self.state = StreamState::Running(share),
                 Err(error) => return Err(self.fail(error)),
             }
         }
         let share = match &self.state {
-            State::Running(share) => share,
-            State::Broken(error) => return Err(error.clone()),
-            State::Unused => unreachable!("the stream has just joined a connection"),
+            StreamState::Running(share) => share,
+            StreamState::Broken(error) => return Err(error.clone()),
+            StreamState::Unused => unreachable!("the stream has just joined a connection"),
         };
         let id = share.next_id();
         let limit = self.peer.route.options().max_append_bytes;
@@ -189,9 +196,9 @@ impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<AppendReply<C::NodeId>, NetworkError>> {
         let arrival = match &mut self.state {
-            State::Broken(error) => return Poll::Ready(Err(error.clone())),
-            State::Unused => return Poll::Pending,
-            State::Running(share) => share.answers.poll_recv(context),
+            StreamState::Broken(error) => return Poll::Ready(Err(error.clone())),
+            StreamState::Unused => return Poll::Pending,
+            StreamState::Running(share) => share.answers.poll_recv(context),
         };
         let Poll::Ready(arrival) = arrival else {
             ready!(self.poll_deadline(context));

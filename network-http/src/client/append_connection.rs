@@ -14,7 +14,7 @@ use super::route::Route;
 use crate::body::FrameBody;
 use crate::frame::Frame;
 use crate::turns::{Full, Message, Turns};
-use crate::wire::Lane;
+use crate::wire::StreamKind;
 use crate::{OwnedTask, lock};
 
 /// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.
@@ -22,14 +22,14 @@ type Arrival<NID> = Result<(Replica<NID>, Frame), NetworkError>;
 
 /// See above. It is closed when it is dropped, together with what was not sent yet.
 pub(crate) struct AppendConnection<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<ConnectionState<C>>,
     next_id: AtomicU64,
     next_stream: AtomicU64,
     /// Serves the connection, which ends with it.
     task: Mutex<Option<OwnedTask>>,
 }
 
-struct Shared<C: RaftTypeConfig> {
+struct ConnectionState<C: RaftTypeConfig> {
     /// The messages that are not sent yet.
     outbound: Arc<Turns>,
     /// What the streams wait for, or why the connection has ended.
@@ -64,7 +64,7 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
         let outbound = Arc::new(Turns::default());
         let expected =
             Expected { streams: BTreeMap::new(), messages: BTreeMap::new(), bytes: 0, last_answer: None };
-        let shared = Arc::new(Shared { outbound, expected: Mutex::new(Ok(expected)) });
+        let shared = Arc::new(ConnectionState { outbound, expected: Mutex::new(Ok(expected)) });
         let task = OwnedTask::spawn(run(route.clone(), shared.clone()));
         Arc::new(Self {
             shared,
@@ -187,7 +187,7 @@ impl<C: RaftTypeConfig> Expected<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: RaftTypeConfig> ConnectionState<C> {
     /// Tells all streams that there will be no more answers, and why.
     fn end(&self, error: &NetworkError) {
         let ended = std::mem::replace(&mut *lock(&self.expected), Err(error.clone()));
@@ -198,8 +198,8 @@ impl<C: RaftTypeConfig> Shared<C> {
 }
 
 /// Opens the connection and reads answers until it ends.
-async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<Shared<C>>) {
-    let mut link = match route.open(Lane::Append, FrameBody::in_turns(shared.outbound.clone())).await {
+async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<ConnectionState<C>>) {
+    let mut link = match route.open(StreamKind::Append, FrameBody::in_turns(shared.outbound.clone())).await {
         Ok(link) => link,
         Err(error) => return shared.end(&error),
     };
@@ -218,6 +218,6 @@ async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<Shared<C>>) {
             Err(error) => break NetworkError::unreachable(&route.name, &error),
         }
     };
-    route.broke(Lane::Append, &error);
+    route.broke(StreamKind::Append, &error);
     shared.end(&error);
 }

@@ -20,7 +20,7 @@ use crate::handshake::{self, Answer, Refusal};
 use crate::lock;
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
-use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, Lane, RESUME_HEADER, WIRE_VERSION};
+use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION};
 
 /// Why a stream could not be opened.
 #[derive(Clone, Debug)]
@@ -155,7 +155,7 @@ pub(crate) struct Destination<'a, NID> {
     pub(crate) name: &'a str,
     pub(crate) node_id: NID,
     pub(crate) address: &'a str,
-    pub(crate) lane: Lane,
+    pub(crate) lane: StreamKind,
     /// About how long a message and its answer take.
     pub(crate) round_trip: Duration,
 }
@@ -178,10 +178,10 @@ pub(crate) async fn open_stream<NID: NodeId>(
         Hello { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to: node_id };
     let body = body.preceded_by(wire::to_versioned_frame(Kind::Hello, WIRE_VERSION, &hello));
     let mut request = post(name, address, lane.path(), body)?;
-    if lane == Lane::Snapshot {
+    if lane == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
     }
-    let bulk = matches!(lane, Lane::Append | Lane::Snapshot);
+    let bulk = matches!(lane, StreamKind::Append | StreamKind::Snapshot);
     let mut small_buffer = None;
     if bulk {
         let silence = options.keep_alive_interval + options.keep_alive_timeout;

@@ -20,7 +20,7 @@ use crate::handshake;
 use crate::traffic::Counters;
 #[cfg(feature = "next-release")]
 use crate::wire::FIRST_GROUP;
-use crate::wire::{self, Lane, WireError};
+use crate::wire::{self, StreamKind, WireError};
 use crate::{OwnedTask, lock};
 
 /// The requests that wait for an answer, by their ids; or why there will be no more answers.
@@ -46,7 +46,7 @@ struct ControlShared {
 impl<C: RaftTypeConfig> Control<C> {
     pub(crate) async fn open(route: &Route<C>) -> Result<Arc<Self>, NetworkError> {
         let (outbound, body) = FrameBody::bounded(route.options().control_queue);
-        let link = route.open(Lane::Control, body).await?;
+        let link = route.open(StreamKind::Control, body).await?;
         let shared = Arc::new(ControlShared {
             name: route.name.clone(),
             counters: route.counters.clone(),
@@ -95,7 +95,7 @@ impl<C: RaftTypeConfig> Control<C> {
         let answer = receiver
             .await
             .unwrap_or_else(|_| Err(NetworkError::unreachable_because(name, "the connection was closed")))?;
-        self.shared.counters.lane(Lane::Control).answered(begun.elapsed());
+        self.shared.counters.lane(StreamKind::Control).answered(begun.elapsed());
         if answer.kind == Kind::Error {
             let error: WireError =
                 wire::from_frame(&answer).map_err(|e| self.shared.close(&e.to_string()))?;
@@ -141,7 +141,7 @@ impl ControlShared {
     fn fail(&self, error: NetworkError) {
         let ended = std::mem::replace(&mut *lock(&self.waiting), Err(error.clone()));
         if let Ok(waiting) = ended {
-            self.counters.lane(Lane::Control).broke();
+            self.counters.lane(StreamKind::Control).broke();
             self.outage.broke(Instant::now(), &error);
             for (_, sender) in waiting {
                 let _ = sender.send(Err(error.clone()));

@@ -73,7 +73,7 @@ impl PeerAddress for BasicNode {
 type AddressOf<N> = Box<dyn Fn(&N) -> String + Send + Sync>;
 
 /// The values that all peers share.
-struct Shared<C: RaftTypeConfig> {
+struct FactoryState<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     options: HttpOptions,
     dialer: Mutex<Dialer>,
@@ -93,7 +93,7 @@ struct Shared<C: RaftTypeConfig> {
     elsewhere: Mutex<BTreeMap<C::NodeId, String>>,
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: RaftTypeConfig> FactoryState<C> {
     fn version(&self) -> ClusterVersion {
         ClusterVersion(self.version.load(Ordering::Relaxed))
     }
@@ -158,7 +158,7 @@ impl<NID: NodeId> fmt::Debug for Troubles<NID> {
 /// At every handshake, this node's identity is read from the identity store. So the network can be created before the
 /// cluster is formed. It must be used within a tokio runtime with I/O and time.
 pub struct HttpNetwork<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<FactoryState<C>>,
     group: u64,
 }
 
@@ -194,7 +194,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Self {
         let dialer =
             Dialer::new(None, options.connect_timeout).with_handshake_within(options.handshake_timeout);
-        let shared = Shared {
+        let shared = FactoryState {
             identity,
             options,
             dialer: Mutex::new(dialer),

@@ -21,12 +21,12 @@ pub(crate) struct Outage {
     min: Duration,
     max: Duration,
     refused: Duration,
-    state: Mutex<State>,
+    state: Mutex<OutageState>,
     /// The shortest time that the peer took to answer a hello, in microseconds; `u64::MAX` before the first answer.
     round_trip: AtomicU64,
 }
 
-struct State {
+struct OutageState {
     failures: u32,
     /// Until when there is no new attempt, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
@@ -48,7 +48,7 @@ impl Outage {
             min: options.backoff_min,
             max: options.backoff_max.max(options.backoff_min),
             refused: options.refused_backoff,
-            state: Mutex::new(State {
+            state: Mutex::new(OutageState {
                 failures: 0,
                 pause: None,
                 reported: None,

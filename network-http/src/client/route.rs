@@ -16,13 +16,13 @@ use super::connect::{self, Destination, Link, OpenError};
 use super::control::Control;
 use super::outage::Outage;
 use super::plain::PlainRequest;
-use super::{Shared, bulk, describe};
+use super::{FactoryState, bulk, describe};
 use crate::body::FrameBody;
 use crate::lock;
 use crate::repair::{Decoded, RepairRequest, Wanted};
 use crate::traffic::Counters;
 use crate::transfers::SnapshotTransfers;
-use crate::wire::{self, Hello, Lane, REPAIR_PATH};
+use crate::wire::{self, Hello, REPAIR_PATH, StreamKind};
 
 /// An attempt to connect. All callers that need the connection wait for the same attempt.
 type Opening<C> = SharedFuture<BoxFuture<'static, Result<Arc<Control<C>>, NetworkError>>>;
@@ -39,7 +39,7 @@ const APPEND_CONNECTIONS: usize = 2;
 
 /// See above.
 pub(crate) struct Route<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<FactoryState<C>>,
     node_id: C::NodeId,
     address: String,
     /// The name of the peer in errors and logs.
@@ -57,7 +57,7 @@ pub(crate) struct Route<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Route<C> {
-    pub(crate) fn new(shared: Arc<Shared<C>>, node_id: C::NodeId, address: String) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<FactoryState<C>>, node_id: C::NodeId, address: String) -> Arc<Self> {
         let name = describe(&node_id, &address);
         let own_store = shared.identity.identity().replica.store_id.0;
         let seed = own_store as u64 ^ (own_store >> 64) as u64 ^ u64::from(crc32fast::hash(name.as_bytes()));
@@ -88,7 +88,11 @@ impl<C: RaftTypeConfig> Route<C> {
     }
 
     /// Opens a stream on a new connection, and notes whether this succeeded.
-    pub(crate) async fn open(&self, lane: Lane, body: FrameBody) -> Result<Link<C::NodeId>, NetworkError> {
+    pub(crate) async fn open(
+        &self,
+        lane: StreamKind,
+        body: FrameBody,
+    ) -> Result<Link<C::NodeId>, NetworkError> {
         self.outage.gate(Instant::now())?;
         let counters = self.counters.lane(lane);
         match self.try_open(lane, body.counted(self.counters.clone(), lane)).await {
@@ -111,12 +115,12 @@ impl<C: RaftTypeConfig> Route<C> {
     }
 
     /// An open connection has broken.
-    pub(crate) fn broke(&self, lane: Lane, error: &NetworkError) {
+    pub(crate) fn broke(&self, lane: StreamKind, error: &NetworkError) {
         self.counters.lane(lane).broke();
         self.outage.broke(Instant::now(), error);
     }
 
-    async fn try_open(&self, lane: Lane, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
+    async fn try_open(&self, lane: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
         let elsewhere = lock(&self.shared.elsewhere).get(&self.node_id).cloned();
         let elsewhere = elsewhere.filter(|address| *address != self.address);
         let other = elsewhere.filter(|_| self.look_elsewhere.load(Ordering::Relaxed));
@@ -133,7 +137,7 @@ impl<C: RaftTypeConfig> Route<C> {
         &self,
         name: &str,
         address: &str,
-        lane: Lane,
+        lane: StreamKind,
         body: FrameBody,
     ) -> Result<Link<C::NodeId>, OpenError> {
         let options = &self.shared.options;

@@ -25,7 +25,7 @@ use crate::frame::{self, Frame, Kind};
 use crate::handshake;
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 use crate::transfers::Progress;
-use crate::wire::{self, Lane, SnapshotEnd, SnapshotReady, WireError};
+use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError};
 
 /// How many pieces may wait for the connection: a chunk and its head.
 const QUEUED_PIECES: usize = 2;
@@ -112,7 +112,7 @@ async fn send<C: RaftTypeConfig>(
         let broke = matches!(failure, Failure::Broken(_));
         let resumes = connection.link.resumes && broke && sent.vain() < VAIN_ATTEMPTS_MAX;
         let error = failure.error();
-        peer.route.broke(Lane::Snapshot, &error);
+        peer.route.broke(StreamKind::Snapshot, &error);
         if !resumes {
             progress.given_up(&error);
             return Err(error);
@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> Connection<C> {
     async fn open(peer: &Peer<C>, within: Duration) -> Result<Self, Failure> {
         let place = peer.route.transfers().place_to_send().await;
         let (outbound, body) = FrameBody::bounded(QUEUED_PIECES);
-        let link = timeout(within, peer.route.open(Lane::Snapshot, body))
+        let link = timeout(within, peer.route.open(StreamKind::Snapshot, body))
             .await
             .unwrap_or_else(|_| Err(peer.timed_out(within)))
             .map_err(Failure::Final)?;

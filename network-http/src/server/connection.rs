@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tower_service::Service;
 
-use super::places::Place;
+use super::places::ConnectionPlace;
 use super::{Node, Phase, peer_stream, reached};
 use crate::body::FrameBody;
 use crate::frame::Kind;
@@ -37,8 +37,8 @@ use crate::options::{HTTP2_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, ServerLimits};
 use crate::repair::{self, Answer, RepairRequest, Wanted};
 use crate::tls::{Connection, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
 use crate::wire::{
-    self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, KNOWN_VERSION_HEADER, Lane, REPAIR_PATH,
-    RESUME_HEADER, VERSION_HEADER, WIRE_VERSION,
+    self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, KNOWN_VERSION_HEADER, REPAIR_PATH, RESUME_HEADER,
+    StreamKind, VERSION_HEADER, WIRE_VERSION,
 };
 
 /// The error of a node that requires TLS, for connections in plain text. It needs no escaping in JSON.
@@ -57,7 +57,7 @@ pub(super) struct Origin {
     busy: Mutex<Option<mpsc::Sender<()>>>,
     /// Whether there was a request on this connection.
     used: AtomicBool,
-    place: Arc<Place>,
+    place: Arc<ConnectionPlace>,
     /// Tells a connection of HTTP/2 to end after its present requests.
     refused: Notify,
     /// The certificate of the other end; `None` if the connection is in plain text.
@@ -87,7 +87,7 @@ pub(super) async fn run<C, S, B>(
     node: Arc<Node<C>>,
     app: S,
     busy: mpsc::Sender<()>,
-    place: Arc<Place>,
+    place: Arc<ConnectionPlace>,
 ) where
     C: RaftTypeConfig,
     S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
@@ -168,7 +168,7 @@ async fn accept<C: RaftTypeConfig>(
     stream: TcpStream,
     remote: SocketAddr,
     node: &Node<C>,
-    place: &Place,
+    place: &ConnectionPlace,
 ) -> Option<Connection> {
     let accepted = tokio::select! {
         biased;
@@ -224,7 +224,7 @@ where
     let only_tls = node.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
     if only_tls && origin.shown.is_none() {
         node.refusals.log(&origin.remote.ip().to_string(), "it came in plain text");
-        return Ok(match Lane::from_path(request.uri().path()) {
+        return Ok(match StreamKind::from_path(request.uri().path()) {
             Some(_) => {
                 let refused = HelloReply::<C::NodeId>::Refused { reason: ONLY_TLS.to_owned(), lasting: true };
                 let frame = wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused);
@@ -261,7 +261,7 @@ async fn serve_peer<C: RaftTypeConfig>(
         Err((StatusCode::METHOD_NOT_ALLOWED, "only nodes use this path, by POST\n".to_owned()))
     } else if let Some(words) = other_version(&request) {
         Err((StatusCode::BAD_REQUEST, words))
-    } else if let Some(lane) = Lane::from_path(request.uri().path()) {
+    } else if let Some(lane) = StreamKind::from_path(request.uri().path()) {
         Ok(peer_stream::open(lane, request, node, origin))
     } else if request.uri().path() == FORM_PATH {
         let request: Result<FormRequest<C::NodeId>, _> = read(request.into_body(), &node, "form").await;

@@ -26,10 +26,10 @@ const LEAVING: Duration = Duration::from_secs(5);
 /// See above.
 pub(crate) struct Intake<C: RaftTypeConfig> {
     transfers: SnapshotTransfers,
-    state: Arc<Mutex<State<C>>>,
+    state: Arc<Mutex<IntakeState<C>>>,
 }
 
-struct State<C: RaftTypeConfig> {
+struct IntakeState<C: RaftTypeConfig> {
     /// How many transfers have begun.
     begun: u64,
     /// The transfer under way, by group.
@@ -79,7 +79,7 @@ impl<C: RaftTypeConfig> Arrived<C> {
 pub(super) struct Turn<C: RaftTypeConfig> {
     group: u64,
     number: u64,
-    state: Arc<Mutex<State<C>>>,
+    state: Arc<Mutex<IntakeState<C>>>,
     /// Completes when this transfer must end, because another one waits or the group was removed.
     pub(super) stopped: oneshot::Receiver<()>,
     _ends: watch::Sender<()>,
@@ -102,7 +102,7 @@ impl<C: RaftTypeConfig> Drop for Turn<C> {
 
 impl<C: RaftTypeConfig> Intake<C> {
     pub(crate) fn new(transfers: SnapshotTransfers) -> Self {
-        let state = State { begun: 0, current: LiteMap::new(), kept: LiteMap::new() };
+        let state = IntakeState { begun: 0, current: LiteMap::new(), kept: LiteMap::new() };
         Self { transfers, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -233,7 +233,7 @@ impl<C: RaftTypeConfig> Current<C> {
     }
 }
 
-impl<C: RaftTypeConfig> State<C> {
+impl<C: RaftTypeConfig> IntakeState<C> {
     /// Keeps what has arrived in this turn. Returns it if it may not be kept.
     fn keep(&mut self, turn: &Turn<C>, arrived: Arrived<C>, bytes: KeptBytes) -> Option<Arrived<C>> {
         if !self.current.get(&turn.group).is_some_and(|current| current.keeps) {
@@ -247,7 +247,7 @@ impl<C: RaftTypeConfig> State<C> {
 
 /// Deletes what the transfer `number` to `group` has left, if the rest does not come `within` this time.
 async fn delete_later<C: RaftTypeConfig>(
-    state: Weak<Mutex<State<C>>>,
+    state: Weak<Mutex<IntakeState<C>>>,
     (group, number): (u64, u64),
     within: Duration,
 ) {

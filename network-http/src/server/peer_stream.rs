@@ -17,7 +17,7 @@ use crate::body::{FrameBody, FrameReader, Piece, ReadFrameError};
 use crate::frame::{Frame, Kind};
 use crate::handshake::{self, Refusal};
 use crate::options::{MAX_SMALL_FRAME_BYTES, MAX_SNAPSHOT_FRAME_BYTES};
-use crate::wire::{self, HelloReply, Lane, PayloadError, RESUME_HEADER, WIRE_VERSION, WireError};
+use crate::wire::{self, HelloReply, PayloadError, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
 
 /// How many answers may wait to be sent before no more requests are read.
 const QUEUED_ANSWERS: usize = 256;
@@ -113,7 +113,7 @@ impl<C: RaftTypeConfig> PeerStream<C> {
 
 /// Begins to serve a stream and returns the body of the response.
 pub(super) fn open<C: RaftTypeConfig>(
-    lane: Lane,
+    lane: StreamKind,
     request: Request<Incoming>,
     node: Arc<Node<C>>,
     origin: Arc<Origin>,
@@ -131,7 +131,7 @@ pub(super) fn open<C: RaftTypeConfig>(
 }
 
 async fn serve<C: RaftTypeConfig>(
-    lane: Lane,
+    lane: StreamKind,
     request: Request<Incoming>,
     outbound: mpsc::Sender<Piece>,
     node: &Node<C>,
@@ -143,16 +143,16 @@ async fn serve<C: RaftTypeConfig>(
     let Some(peer) = shake_hands(&mut reader, known, &outbound, node, origin).await else { return };
     origin.belongs_to_peer();
     reader.set_limit(match lane {
-        Lane::Control => MAX_SMALL_FRAME_BYTES,
-        Lane::Append => node.limits.max_append_bytes,
-        Lane::Snapshot => MAX_SNAPSHOT_FRAME_BYTES,
+        StreamKind::Control => MAX_SMALL_FRAME_BYTES,
+        StreamKind::Append => node.limits.max_append_bytes,
+        StreamKind::Snapshot => MAX_SNAPSHOT_FRAME_BYTES,
     });
     let stream =
         PeerStream { cores: node.raft.clone(), peer, reader, outbound, refusals: node.refusals.clone() };
     let end = match lane {
-        Lane::Control => control::run(stream, node.limits.max_control_in_flight).await,
-        Lane::Append => append::run(stream, node.limits.max_appends_in_flight).await,
-        Lane::Snapshot => {
+        StreamKind::Control => control::run(stream, node.limits.max_control_in_flight).await,
+        StreamKind::Append => append::run(stream, node.limits.max_appends_in_flight).await,
+        StreamKind::Snapshot => {
             snapshot::run(stream, node.raft.snapshots(), resumes, node.limits.snapshot_idle_timeout).await
         }
     };

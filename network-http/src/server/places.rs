@@ -34,11 +34,11 @@ pub(super) struct Places {
 #[derive(Default)]
 struct Newcomers {
     last: u64,
-    places: BTreeMap<u64, Weak<Place>>,
+    places: BTreeMap<u64, Weak<ConnectionPlace>>,
 }
 
 /// The place of one connection, which is free again when this is dropped.
-pub(super) struct Place {
+pub(super) struct ConnectionPlace {
     places: Arc<Places>,
     number: u64,
     holder: Mutex<Holder>,
@@ -71,7 +71,7 @@ impl Places {
         connection: C,
     ) -> Option<impl Future<Output = ()> + Send + use<C, F>>
     where
-        C: FnOnce(Arc<Place>) -> F + Send,
+        C: FnOnce(Arc<ConnectionPlace>) -> F + Send,
         F: Future<Output = ()> + Send,
     {
         let free = self.all.clone().try_acquire_owned().ok();
@@ -91,12 +91,13 @@ impl Places {
         })
     }
 
-    fn newcomer(self: &Arc<Self>) -> Arc<Place> {
+    fn newcomer(self: &Arc<Self>) -> Arc<ConnectionPlace> {
         let mut newcomers = lock(&self.newcomers);
         newcomers.last += 1;
         let number = newcomers.last;
         let holder = Mutex::new(Holder::Newcomer);
-        let place = Arc::new(Place { places: self.clone(), number, holder, makes_room: Notify::new() });
+        let place =
+            Arc::new(ConnectionPlace { places: self.clone(), number, holder, makes_room: Notify::new() });
         newcomers.places.insert(number, Arc::downgrade(&place));
         place
     }
@@ -115,7 +116,7 @@ impl Places {
     }
 }
 
-impl Place {
+impl ConnectionPlace {
     /// The connection belongs to a client. Returns whether it may stay.
     pub(super) fn is_for_client(&self) -> bool {
         let mut holder = lock(&self.holder);
@@ -156,7 +157,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPlace {
     fn drop(&mut self) {
         self.forget_newcomer();
     }

@@ -4,13 +4,13 @@
 /// place, and how often the place was used before. So an answer that comes after its call was removed finds no other
 /// call.
 pub(super) struct PendingCalls<T> {
-    places: Vec<Place<T>>,
+    places: Vec<CallSlot<T>>,
     free: Vec<u32>,
     /// How often places were used that are no longer in the table, at most.
     earlier: u32,
 }
 
-struct Place<T> {
+struct CallSlot<T> {
     uses: u32,
     caller: Option<T>,
 }
@@ -43,7 +43,7 @@ impl<T> PendingCalls<T> {
     /// Adds a call and returns its token.
     pub(super) fn add(&mut self, caller: T) -> u64 {
         let at = self.free.pop().unwrap_or_else(|| {
-            self.places.push(Place { uses: self.earlier, caller: None });
+            self.places.push(CallSlot { uses: self.earlier, caller: None });
             u32::try_from(self.places.len() - 1).expect("fewer than 2^32 calls wait at a time")
         });
         let place = &mut self.places[at as usize];

@@ -13,9 +13,9 @@ use openraft_replication::{
     LeaderUpdate, ReplicationConfig, ReplicationContext, ReplicationHandle, Slot, spawn_replication,
 };
 
-use super::{Peer, RaftCore, Replicate, Replication};
+use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
-use crate::leadership::Standing;
+use crate::leadership::LeaderView;
 use crate::message::{Notification, RaftMsg};
 use crate::sleepers::Sleepers;
 use crate::state_machine::StateMachineCommand;
@@ -117,7 +117,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or applied something,
     /// and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn tell_hooks(&mut self) {
-        let standing = Standing::of(&self.engine);
+        let standing = LeaderView::of(&self.engine);
         if standing != self.work.standing {
             self.work.standing = standing;
             self.hooks.tell(standing);
@@ -310,7 +310,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return peer.network.clone();
         }
         let network = self.factory.network(id, node);
-        self.work.networks.insert(id, Peer { node: node.clone(), network: network.clone() });
+        self.work.networks.insert(id, PeerNetwork { node: node.clone(), network: network.clone() });
         network
     }
 

@@ -12,8 +12,8 @@ use super::callers::PendingCalls;
 use super::campaign::Campaign;
 use super::reads::FollowerReads;
 use super::repair::Repair;
-use super::{Peer, RaftCore, Work};
-use crate::leadership::{Headline, Standing};
+use super::{PeerNetwork, RaftCore, Work};
+use crate::leadership::{Headline, LeaderView};
 use crate::pending::PendingWrites;
 use crate::sleepers::Sleeper;
 use crate::start::run_core;
@@ -31,7 +31,7 @@ pub(super) struct Kept<C: RaftTypeConfig> {
     questions: u64,
     pending: PendingWrites<C>,
     session_time: Option<(u64, Timestamp)>,
-    networks: LiteMap<C::NodeId, Peer<C>>,
+    networks: LiteMap<C::NodeId, PeerNetwork<C>>,
     version: Option<ClusterVersion>,
     membership: Arc<StoredMembershipOf<C>>,
     published_at: Timestamp,
@@ -150,7 +150,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
 impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
     fn get_up(self) -> RaftCore<C> {
-        let standing = Standing::of(&self.engine);
+        let standing = LeaderView::of(&self.engine);
         let headline = Headline::of(&self.engine, standing);
         let mut core = self.with_work(|kept| Work {
             responders: PendingCalls::after(kept.calls),

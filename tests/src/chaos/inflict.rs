@@ -47,11 +47,11 @@ pub struct Inflicted {
 pub struct Inflictor<'a> {
     cluster: &'a Cluster,
     stopping: &'a AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<FaultsState>,
 }
 
 #[derive(Default)]
-struct State {
+struct FaultsState {
     /// The nodes that a fault claims now.
     claimed: BTreeSet<u64>,
     /// Whether the members are being changed.

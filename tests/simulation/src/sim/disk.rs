@@ -39,7 +39,7 @@ pub(super) struct SimDisk<C: RaftTypeConfig> {
     log: MemDisk<C>,
     chance: Chance,
     observer: Observer,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl<C: RaftTypeConfig> Clone for SimDisk<C> {
@@ -55,7 +55,7 @@ impl<C: RaftTypeConfig> Clone for SimDisk<C> {
 }
 
 #[derive(Default)]
-struct State {
+struct DiskState {
     /// The number of starts and crashes so far. A completion from before the last one is ignored.
     life: u64,
     /// The writes that were submitted and are not durable yet, oldest first.
@@ -75,7 +75,7 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         Self { replica, log: MemDisk::held(), chance, observer, state: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

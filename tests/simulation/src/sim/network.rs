@@ -31,7 +31,7 @@ struct Trouble {
 
 /// The network of one run.
 pub(super) struct Network<C: RaftTypeConfig> {
-    shared: Arc<Shared<C>>,
+    shared: Arc<SharedNetwork<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for Network<C> {
@@ -40,13 +40,13 @@ impl<C: RaftTypeConfig> Clone for Network<C> {
     }
 }
 
-struct Shared<C: RaftTypeConfig> {
+struct SharedNetwork<C: RaftTypeConfig> {
     chance: Chance,
     observer: Observer,
-    state: Mutex<State<C>>,
+    state: Mutex<NetworkState<C>>,
 }
 
-struct State<C: RaftTypeConfig> {
+struct NetworkState<C: RaftTypeConfig> {
     /// The replicas, by node and group.
     servers: BTreeMap<(u64, u64), Arc<dyn RaftServer<C>>>,
     /// The links with a fault, each for one direction.
@@ -56,7 +56,7 @@ struct State<C: RaftTypeConfig> {
     spared: BTreeSet<u64>,
 }
 
-impl<C: RaftTypeConfig> State<C> {
+impl<C: RaftTypeConfig> NetworkState<C> {
     /// The usual behavior of the link between two nodes, and its faults.
     fn on(&self, from: u64, to: u64) -> (Weather, Trouble) {
         let mut weather = self.weather;
@@ -70,12 +70,16 @@ impl<C: RaftTypeConfig> State<C> {
 
 impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Network<C> {
     pub(super) fn new(chance: Chance, observer: Observer, weather: Weather) -> Self {
-        let state =
-            State { servers: BTreeMap::new(), troubles: BTreeMap::new(), weather, spared: BTreeSet::new() };
-        Self { shared: Arc::new(Shared { chance, observer, state: Mutex::new(state) }) }
+        let state = NetworkState {
+            servers: BTreeMap::new(),
+            troubles: BTreeMap::new(),
+            weather,
+            spared: BTreeSet::new(),
+        };
+        Self { shared: Arc::new(SharedNetwork { chance, observer, state: Mutex::new(state) }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<C>> {
+    fn state(&self) -> MutexGuard<'_, NetworkState<C>> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -25,11 +25,11 @@ pub(super) struct Process {
     yield_one_in: u32,
     /// Notified when the process dies by itself.
     died: Arc<Notify>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<TasksState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct TasksState {
     tasks: Vec<tokio::task::AbortHandle>,
     dead: bool,
     paused: bool,
@@ -44,7 +44,7 @@ impl Process {
         Self { chance, observer, yield_one_in, died, state: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TasksState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
