@@ -307,7 +307,11 @@ impl<C: RaftTypeConfig> Inner<C> {
             Err(error) => {
                 self.parts.mailboxes.close(group);
                 tracing::error!(group, %error, "a replica does not start; the others go on");
-                groups.failed.insert(group, error.to_string());
+                let reason = match error {
+                    GroupError::Failed { reason, .. } => reason.clone(),
+                    other => other.to_string(),
+                };
+                groups.failed.insert(group, reason);
             }
         }
         started

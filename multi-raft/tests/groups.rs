@@ -96,7 +96,8 @@ impl Cluster {
             Box::new(|_, _| Box::new(MemStateMachine::<Types, Sum>::new())),
         );
         parts.spread_leaders = self.spread_leaders;
-        parts.config.snapshot_keep_entries = 0;
+        // After a snapshot, the log still has the last membership.
+        parts.config.snapshot_keep_entries = 3;
         Node::start(parts).await.unwrap()
     }
 
