@@ -572,6 +572,15 @@ impl Faults<u64> for ThirdIsDown {
     }
 }
 
+/// Loses the requests to node 3. Its own requests are answered.
+struct NoRequestReachesThird;
+
+impl Faults<u64> for NoRequestReachesThird {
+    fn fate(&mut self, message: &Transit<u64>) -> Fate {
+        if message.to == 3 && !message.reply { Fate::Drop } else { Fate::Deliver }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_gets_few_messages_and_its_learner_catches_up_as_soon_as_it_is_back() {
     let (mut cluster, count) = (Cluster::default(), Count::default());
@@ -590,6 +599,13 @@ async fn a_node_that_is_down_gets_few_messages_and_its_learner_catches_up_as_soo
     let messages = count.0.load(std::sync::atomic::Ordering::Relaxed);
     assert!(messages < 50, "{messages} messages in ten minutes");
     assert_eq!(nodes[0].revision(), revision, "the learner has counted as unreachable all the time");
+    cluster.router.clear_faults();
+    learner.wait(Some(Duration::from_secs(5))).applied(written.log_id.index).await.unwrap();
+
+    // This time the learner notices nothing, so it asks no question that would wake its leader.
+    cluster.router.set_faults(NoRequestReachesThird);
+    let written = first.client_write(1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(45)).await;
     cluster.router.clear_faults();
     learner.wait(Some(Duration::from_secs(5))).applied(written.log_id.index).await.unwrap();
 }

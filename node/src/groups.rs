@@ -93,7 +93,7 @@ impl<A: App> Groups<A> {
     }
 
     /// Creates a group with this node as its only member. If this node has a replica of the group already, returns that one.
-    /// So a program may call this at every start.
+    /// So a program may call this at every start. If the replica has lost its snapshot, this waits until another member sends one.
     ///
     /// # Errors
     /// See [`GroupError`].

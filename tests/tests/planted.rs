@@ -35,7 +35,7 @@ fn every_known_bug_of_others_is_planted() {
     assert_eq!(known, planted);
 }
 
-/// A defect that is new is to be asked about: `bin/planted --only NAME --write`.
+/// A new or changed defect needs a result. `--checks` makes that run short.
 #[test]
 fn every_defect_is_counted_on_the_page_and_something_notices_each() {
     let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
@@ -45,9 +45,11 @@ fn every_defect_is_counted_on_the_page_and_something_notices_each() {
     }
     let results = Results::open(&root()).expect("the results");
     for defect in defects() {
-        let mut known = CHECKS.iter().filter_map(|check| results.get(Some(&defect), check.name)).peekable();
-        // One that was planted anew need not have been asked about since.
-        let noticed = known.peek().is_none() || known.any(Verdict::is_caught);
-        assert!(noticed, "nothing notices {}", defect.name);
+        let mut known = CHECKS.iter().filter_map(|check| results.get(Some(&defect), check.name));
+        let name = &defect.name;
+        assert!(
+            known.any(Verdict::is_caught),
+            "no test is known to notice it: run `planted --only {name} --write`"
+        );
     }
 }

@@ -92,3 +92,50 @@ async fn a_node_leaves_a_group_and_a_group_is_destroyed_with_all_its_data() {
     assert_eq!(node.groups().lead(7).await.unwrap_err(), GroupError::Destroyed { group: 7 });
     end(vec![node]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_each_lost_the_snapshot_of_another_group_start_and_restore_them_from_each_other() {
+    let (dir, cluster, within) = (tempfile::tempdir().unwrap(), addresses(3), Duration::from_secs(60));
+    let data = |id: u64| dir.path().join(id.to_string());
+    let start_all = async || {
+        let mut nodes = Vec::new();
+        for id in 1..=3 {
+            let node = Node::<Words>::builder(id, data(id)).cluster(cluster.clone());
+            let started = node.config(|config| config.snapshot_keep_entries = 0).start();
+            nodes.push(
+                tokio::time::timeout(within, started).await.expect("it waits for no other node").unwrap(),
+            );
+        }
+        nodes
+    };
+    let nodes = start_all().await;
+    for node in &nodes {
+        node.ready().await.unwrap();
+    }
+    for (number, node) in (1..).zip(&nodes) {
+        let group = node.groups().lead(number).await.unwrap();
+        for other in &nodes {
+            other.groups().join(number, [node.address()]).await.unwrap();
+        }
+        let all_vote =
+            |m: &RaftMetrics<_>| matches!(m.membership.membership.voters(), [all] if all.len() == 3);
+        group.raft().wait(Some(within)).metrics(all_vote, "three voters").await.unwrap();
+        group.write(format!("word {number}")).await.unwrap();
+        group.raft().trigger().snapshot().await.unwrap();
+        group.raft().wait(Some(within)).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
+    }
+    end(nodes).await;
+    for id in 1..=3 {
+        for snapshot in std::fs::read_dir(data(id).join("snapshots")).unwrap() {
+            std::fs::remove_file(snapshot.unwrap().path()).unwrap();
+        }
+    }
+
+    let nodes = start_all().await;
+    for (number, node) in (1..).zip(&nodes) {
+        let group = tokio::time::timeout(within, node.groups().lead(number)).await.unwrap().unwrap();
+        group.ready().await.unwrap();
+        assert_eq!(group.read(0, Consistency::Linearizable).await.unwrap(), Some(format!("word {number}")));
+    }
+    end(nodes).await;
+}
