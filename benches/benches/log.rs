@@ -4,6 +4,8 @@
 //!
 //! The raw file is the floor: one thread writes the same bytes at once and syncs them, over blocks that exist already. `woken`
 //! is the same, but a task asks the thread for each write and waits for its answer, as it must with any log.
+//! `two of three` is the floor for three nodes on this disk: the task wakes three such threads, each with a file, and waits for the
+//! first thread and one other.
 //! `groups` are as many logs, each with writers of its own. A writer waits for its append before it makes the next one.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -53,13 +55,13 @@ fn main() {
         Duration::from_secs_f64(arguments.next().map_or(2.0, |s| s.parse().expect("a number of seconds")));
     println!("entries/s (microseconds of processor time for one entry), medians of {ROUNDS}");
     println!(
-        "{:>6} {:>7} {:>7} {:>16} {:>16} {:>16}",
-        "groups", "writers", "entries", "raw file", "woken", "log store"
+        "{:>6} {:>7} {:>7} {:>16} {:>16} {:>16} {:>16}",
+        "groups", "writers", "entries", "raw file", "woken", "log store", "two of three"
     );
     for &load in LOADS {
-        let mut measured = [const { Vec::new() }; 3];
+        let mut measured = [const { Vec::new() }; 4];
         for _ in 0..ROUNDS {
-            for (measured, measure) in measured.iter_mut().zip([raw, woken, log_store]) {
+            for (measured, measure) in measured.iter_mut().zip([raw, woken, log_store, quorum]) {
                 let dir = parent.join(format!("log-bench-{}", std::process::id()));
                 std::fs::create_dir_all(&dir).expect("the directory can be created");
                 measured.push(measure(&dir, load, length));
@@ -71,9 +73,9 @@ fn main() {
             let (rate, cpu) = measured[measured.len() / 2];
             if rate > 0.0 { format!("{rate:.0} ({cpu:.1})") } else { "-".to_owned() }
         };
-        let [raw, woken, own] = measured.map(median);
+        let [raw, woken, own, quorum] = measured.map(median);
         println!(
-            "{:>6} {:>7} {:>7} {raw:>16} {woken:>16} {own:>16}",
+            "{:>6} {:>7} {:>7} {raw:>16} {woken:>16} {own:>16} {quorum:>16}",
             load.groups, load.writers, load.entries
         );
     }
@@ -93,27 +95,34 @@ fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
 struct Raw {
     file: File,
     bytes: Vec<u8>,
+    /// The bytes of one append.
+    len: u64,
     at: u64,
 }
 
 const RAW_BYTES: u64 = 64 << 20;
+const BLOCK: u64 = 4096;
 
 impl Raw {
-    fn new(dir: &Path, load: Load) -> Self {
-        let mut file = File::create(dir.join("raw")).expect("the file can be created");
+    fn new(path: &Path, load: Load) -> Self {
+        let mut file = File::create(path).expect("the file can be created");
         for _ in 0..RAW_BYTES >> 20 {
             file.write_all(&[0; 1 << 20]).expect("there is room");
         }
-        file.sync_all().expect("the disk works");
-        Self { file, bytes: vec![7; encoded_bytes() * load.entries as usize], at: 0 }
+        // As the log does: small writes into large cached pages are slow.
+        openraft_log_store::system::forget_cached(&file, path).expect("the disk works");
+        let len = encoded_bytes() as u64 * load.entries;
+        Self { file, bytes: vec![7; (len + 2 * BLOCK) as usize], len, at: 0 }
     }
 
     fn append(&mut self) {
-        let len = self.bytes.len() as u64;
+        let len = self.len;
         if self.at + len > RAW_BYTES {
             self.at = 0;
         }
-        self.file.write_all_at(&self.bytes, self.at).expect("there is room");
+        // Whole blocks, so that the system need not read them first.
+        let (first, end) = (self.at / BLOCK * BLOCK, (self.at + len).next_multiple_of(BLOCK));
+        self.file.write_all_at(&self.bytes[..(end - first) as usize], first).expect("there is room");
         self.file.sync_data().expect("the disk works");
         self.at += len;
     }
@@ -124,7 +133,7 @@ fn raw(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);
     }
-    let mut raw = Raw::new(dir, load);
+    let mut raw = Raw::new(&dir.join("raw"), load);
     timed(|| {
         let (began, mut done) = (Instant::now(), 0);
         while began.elapsed() < length {
@@ -140,7 +149,7 @@ fn woken(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);
     }
-    let mut raw = Raw::new(dir, load);
+    let mut raw = Raw::new(&dir.join("raw"), load);
     let (ask, asked) = std::sync::mpsc::channel::<IoFlushed>();
     let writer = std::thread::spawn(move || {
         for io in asked {
@@ -161,6 +170,41 @@ fn woken(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     let done = timed(|| runtime.block_on(runtime.spawn(task)).expect("the writer does not panic"));
     writer.join().expect("the thread does not panic");
     done
+}
+
+/// Three threads with a file each. An append is done when the first thread and one other have synced it.
+fn quorum(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
+    if load.writers > 1 {
+        return (0.0, 0.0);
+    }
+    let (report, mut synced) = tokio::sync::watch::channel([0_u64; 3]);
+    std::thread::scope(|scope| {
+        let writers = [0, 1, 2].map(|nth: usize| {
+            let (mut raw, report) = (Raw::new(&dir.join(nth.to_string()), load), &report);
+            let (ask, asked) = std::sync::mpsc::channel();
+            scope.spawn(move || {
+                while let Ok(end) = asked.recv() {
+                    // A thread that is behind catches up with one sync.
+                    let end = asked.try_iter().last().unwrap_or(end);
+                    raw.append();
+                    report.send_modify(|synced| synced[nth] = end);
+                }
+            });
+            ask
+        });
+        let task = async move {
+            let (began, mut done) = (Instant::now(), 0);
+            while began.elapsed() < length {
+                done += load.entries;
+                writers.iter().for_each(|ask| ask.send(done).expect("the thread waits"));
+                let quorum = |&[own, second, third]: &[u64; 3]| own.min(second.max(third)) == done;
+                synced.wait_for(quorum).await.expect("the threads run");
+            }
+            done
+        };
+        let runtime = runtime();
+        timed(|| runtime.block_on(runtime.spawn(task)).expect("the task does not panic"))
+    })
 }
 
 /// Two workers, as a node has them.
