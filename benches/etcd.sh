@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # raft-kv beside etcd on the same disk: three processes of each on loopback, fsync on, 256-byte values.
 #
-#   benches/etcd.sh                                    # all of it, about 4 minutes
+#   benches/etcd.sh                                    # all of it, about 5 minutes
 #   ROUNDS=1 SECONDS_EACH=2 CLIENTS="64" benches/etcd.sh
 #
-# A round starts one system, puts every kind of load on it and stops it, then does the same with the other; the table shows
+# A round starts one system, puts every kind of load on it and stops it, then does the same with the next; the table shows
 # medians of ROUNDS. Both systems are used over HTTP/2 through the same library: etcd with gRPC, raft-kv with its own requests.
 # All clients use the leader, and each has one request under way. They share CONNECTIONS (10), which suits etcd best: with one
 # for each of 1,000 clients, it needs half as much processor time again for a put. Reads are linearizable.
+# The floor is `kv-floor`: three processes that make puts durable on a majority, without Raft or a state machine.
 #
 # Needs cargo, curl and a disk directory (DIR, by default under target/, as /tmp is memory on some machines). Installs Debian's
 # etcd-server if there is no etcd. Keeps no data, and ends no process but its own.
@@ -30,7 +31,7 @@ if ! command -v etcd >/dev/null; then
     systemctl disable --now etcd >/dev/null 2>&1 || true
 fi
 cargo build --release --locked -q -p raft-kv
-cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
+cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load --bin kv-floor
 # A connection for each client and more: the usual 1,024 open files are too few.
 ulimit -n "$(ulimit -Hn)"
 
@@ -58,7 +59,7 @@ start_etcd() {
         pids+=($!)
     done
 }
-# Whoever names itself as the leader.
+# Whether the node on port $1 names itself as the leader.
 leads_etcd() {
     local answer member leader
     answer=$(curl -fsS -m 2 -d '{}' "http://127.0.0.1:$1/v3/maintenance/status") || return 1
@@ -78,6 +79,19 @@ start_raft-kv() {
 }
 leads_raft-kv() {
     curl -fsS -m 2 "http://127.0.0.1:$1/v1/status" | grep -Eq "\"leader_address\": ?\"127.0.0.1:$1\""
+}
+
+start_floor() {
+    local n followers=(--followers "127.0.0.1:$((base + 2))" "127.0.0.1:$((base + 3))")
+    for n in 1 2 3; do
+        "$load_target/release/kv-floor" --file "$dir/floor-$n" --listen "127.0.0.1:$((base + n))" "${followers[@]}" \
+            >"$dir/floor-$n.log" 2>&1 &
+        pids+=($!)
+        followers=()
+    done
+}
+leads_floor() {
+    [ "$1" = $((base + 1)) ] && curl -fsS -m 2 --http2-prior-knowledge "http://127.0.0.1:$1/"
 }
 
 # Prints the port of the node that leads, once there is one.
@@ -100,24 +114,25 @@ leader() {
 load() {
     local port
     port=$(leader "$1")
-    timeout $((${seconds%.*} + 60)) "$load" --system "$1" --target "127.0.0.1:$port" --operation "$2" --clients "$3" \
-        --connections "$connections" --seconds "$seconds" --servers "$(IFS=,; echo "${pids[*]}")"
+    timeout $((${seconds%.*} + 60)) "$load" --system "${1/floor/raft-kv}" --target "127.0.0.1:$port" --operation "$2" \
+        --clients "$3" --connections "$connections" --seconds "$seconds" --servers "$(IFS=,; echo "${pids[*]}")"
 }
 
 for ((round = 1; round <= rounds; round++)); do
-    for system in etcd raft-kv; do
+    for system in etcd raft-kv floor; do
         echo "round $round of $rounds: $system" >&2
         "start_$system"
         load "$system" fill 64
         for operation in put get; do
+            [ "$system $operation" != "floor get" ] || continue
             for count in "${clients[@]}"; do
                 figures=$(load "$system" "$operation" "$count")
                 echo "$operation $count $system $figures" >>"$dir/measured"
             done
         done
         end_all
-        rm -rf "$dir"/etcd-? "$dir"/raft-kv-?
-        # What one has left to write is not to be the other's burden.
+        rm -rf "$dir"/etcd-? "$dir"/raft-kv-? "$dir"/floor-?
+        # Unwritten pages of this system must not slow down the next one.
         sync
         base=$((base + 20))
     done
@@ -141,4 +156,10 @@ for operation in put get; do
             $1, $2, $3, $4, $3 / $4, $5 / 1000, $6 / 1000, $7 / 1000, $8 / 1000, $7 / $8, $9, $10, $9 / $10, $11, $12
         }' <<<"${row[*]}"
     done
+done
+
+printf '\n%-4s %7s | %9s %12s %15s\n' "" clients floor floor/etcd raft-kv/floor
+for count in "${clients[@]}"; do
+    awk '{ printf "put  %7d | %9d %12.2f %15.2f\n", $1, $2, $2 / $3, $4 / $2 }' \
+        <<<"$count $(median put "$count" floor 4) $(median put "$count" etcd 4) $(median put "$count" raft-kv 4)"
 done

@@ -10,9 +10,6 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use openraft_adapters::engine::LogId;
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftLogStorage, flushed};
+use openraft_bench::raw_file::RawFile;
 use openraft_bench::usage;
 use openraft_log_store::{LogOptions, LogStore};
 
@@ -91,41 +89,11 @@ fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
     )
 }
 
-/// A file whose blocks exist, written over and over.
-struct Raw {
-    file: File,
-    bytes: Vec<u8>,
-    /// The bytes of one append.
-    len: u64,
-    at: u64,
-}
-
-const RAW_BYTES: u64 = 64 << 20;
-const BLOCK: u64 = 4096;
-
-impl Raw {
-    fn new(path: &Path, load: Load) -> Self {
-        let mut file = File::create(path).expect("the file can be created");
-        for _ in 0..RAW_BYTES >> 20 {
-            file.write_all(&[0; 1 << 20]).expect("there is room");
-        }
-        // As the log does: small writes into large cached pages are slow.
-        openraft_log_store::system::forget_cached(&file, path).expect("the disk works");
-        let len = encoded_bytes() as u64 * load.entries;
-        Self { file, bytes: vec![7; (len + 2 * BLOCK) as usize], len, at: 0 }
-    }
-
-    fn append(&mut self) {
-        let len = self.len;
-        if self.at + len > RAW_BYTES {
-            self.at = 0;
-        }
-        // Whole blocks, so that the system need not read them first.
-        let (first, end) = (self.at / BLOCK * BLOCK, (self.at + len).next_multiple_of(BLOCK));
-        self.file.write_all_at(&self.bytes[..(end - first) as usize], first).expect("there is room");
-        self.file.sync_data().expect("the disk works");
-        self.at += len;
-    }
+/// Creates a raw file, and returns a function that appends as many bytes to it as one append of `load` has.
+fn raw_appends(path: &Path, load: Load) -> impl FnMut() + use<> {
+    let mut file = RawFile::create(path).expect("the file can be created");
+    let bytes = vec![7; encoded_bytes() * load.entries as usize];
+    move || file.append(&bytes).expect("the disk works")
 }
 
 /// One thread, one write and one sync for each append. Means nothing for several writers.
@@ -133,11 +101,11 @@ fn raw(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);
     }
-    let mut raw = Raw::new(&dir.join("raw"), load);
+    let mut append = raw_appends(&dir.join("raw"), load);
     timed(|| {
         let (began, mut done) = (Instant::now(), 0);
         while began.elapsed() < length {
-            raw.append();
+            append();
             done += load.entries;
         }
         done
@@ -149,11 +117,11 @@ fn woken(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);
     }
-    let mut raw = Raw::new(&dir.join("raw"), load);
+    let mut append = raw_appends(&dir.join("raw"), load);
     let (ask, asked) = std::sync::mpsc::channel::<IoFlushed>();
     let writer = std::thread::spawn(move || {
         for io in asked {
-            raw.append();
+            append();
             io.done(Ok(()));
         }
     });
@@ -180,13 +148,13 @@ fn quorum(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     let (report, mut synced) = tokio::sync::watch::channel([0_u64; 3]);
     std::thread::scope(|scope| {
         let writers = [0, 1, 2].map(|nth: usize| {
-            let (mut raw, report) = (Raw::new(&dir.join(nth.to_string()), load), &report);
+            let (mut append, report) = (raw_appends(&dir.join(nth.to_string()), load), &report);
             let (ask, asked) = std::sync::mpsc::channel();
             scope.spawn(move || {
                 while let Ok(end) = asked.recv() {
                     // A thread that is behind catches up with one sync.
                     let end = asked.try_iter().last().unwrap_or(end);
-                    raw.append();
+                    append();
                     report.send_modify(|synced| synced[nth] = end);
                 }
             });

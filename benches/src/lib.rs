@@ -12,6 +12,7 @@
 //! - [`cluster`]: nodes of this library in one process, with every adapter in memory.
 //! - [`groups`]: what many groups in one process cost.
 //! - [`net`]: messages to two neighbours over loopback.
+//! - [`raw_file`]: the floor for a log on disk.
 //! - [`usage`]: processor time, memory and connections of a process.
 
 // Benchmarks use the real clock and plain tasks.
@@ -23,4 +24,5 @@ pub mod groups;
 pub mod line;
 pub mod load;
 pub mod net;
+pub mod raw_file;
 pub mod usage;
