@@ -252,7 +252,8 @@ impl<A: App> Client<A> {
                 Err(WriteError::OutcomeUnknown { reason }) if session.is_open() => {
                     unknown.insert(reason).clone()
                 }
-                // If the outcome of an earlier attempt is to be found out, this one may wait.
+                // If an earlier attempt has an unknown outcome, wait and try again, because only a further attempt can
+                // resolve it.
                 Err(WriteError::Overloaded { reason }) if unknown.is_some() => reason,
                 // Nothing was written: another session will do.
                 Err(WriteError::SessionOver { .. }) if unknown.is_none() => {

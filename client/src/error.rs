@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use openraft_adapters::Fatal;
 
-/// Why a write has no reply. Only [`OutcomeUnknown`](WriteError::OutcomeUnknown) may yet take effect, and only
-/// [`ReplyDropped`](WriteError::ReplyDropped) has certainly taken effect.
+/// Why a write has no reply. Only after [`OutcomeUnknown`](WriteError::OutcomeUnknown) may it still take effect, and
+/// only after [`ReplyDropped`](WriteError::ReplyDropped) has it certainly taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {

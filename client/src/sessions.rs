@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After so long without a write, a session is not used again: the nodes may have forgotten it.
+/// After this time without a write, a session is not used again, because it may have expired on the nodes.
 const UNUSED: Duration = Duration::from_secs(30 * 60);
 /// If the cluster has no sessions, the client asks again after this time.
 const ASK_AGAIN: Duration = Duration::from_secs(60);

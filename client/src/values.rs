@@ -1,14 +1,14 @@
-//! How the application's values travel and are kept: in postcard, and what to say of bytes that do not decode.
+//! Encodes the application's values with postcard, and builds the error messages for bytes that do not decode.
 
 use std::any::type_name;
 
 pub use openraft_adapters::codec::decode_value as decode;
 
-/// What types postcard cannot read back, although serde derives for them.
+/// Names the types that postcard cannot decode, although serde can derive their implementations.
 const UNSUITABLE: &str = "its types must say what follows, so there is no serde_json::Value, #[serde(untagged)], \
                           #[serde(flatten)], #[serde(tag)] or skip_serializing_if in them";
 
-/// What to say of a value that does not decode from its own bytes.
+/// The error message for a value that does not decode from its own bytes.
 pub fn unreadable<T>(cause: &str) -> String {
     format!(
         "a value of type {} does not decode from what it was encoded to ({cause}). It travels and is kept in postcard: \
@@ -17,7 +17,7 @@ pub fn unreadable<T>(cause: &str) -> String {
     )
 }
 
-/// What to say of a command that a peer sent and that does not decode here.
+/// The error message for a peer's command that does not decode on this node.
 pub fn foreign_command<T>(cause: &str) -> String {
     format!(
         "the leader does not understand the command as {} ({cause}): its program is of another version. Upgrade all nodes \
@@ -26,7 +26,7 @@ pub fn foreign_command<T>(cause: &str) -> String {
     )
 }
 
-/// What to say of a reply that does not decode here.
+/// The error message for a reply that does not decode here.
 pub fn foreign_reply<T>(cause: &str) -> String {
     format!(
         "the write took effect, but its reply does not decode as {} ({cause}): the leader's program is of another version, \
@@ -35,7 +35,7 @@ pub fn foreign_reply<T>(cause: &str) -> String {
     )
 }
 
-/// What to say of a state that does not decode.
+/// The error message for a state that does not decode.
 pub fn foreign_state<T>(cause: &str) -> String {
     format!(
         "it does not decode as {} ({cause}): the type was changed, or is not one for postcard ({UNSUITABLE})",

@@ -148,7 +148,7 @@ mod tests {
         let http = Http::new(Access::default());
 
         let hang_up = async {
-            // Take the request first: closing at once could still be told apart from it having been read.
+            // Read the request first. Otherwise the client could tell that it was not received.
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 1024];
             tokio::io::AsyncReadExt::read(&mut stream, &mut request).await.unwrap();

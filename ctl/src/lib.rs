@@ -47,7 +47,7 @@
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`output`], [`progress`], [`spoken`], [`exit`]: how results, progress and errors are printed, and how the program ends.
 
-// The program runs on real clocks, threads and sockets; the rules that these lints guard are for what is simulated.
+// The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;

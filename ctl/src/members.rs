@@ -68,7 +68,7 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     )))
 }
 
-/// Asks the node who it is, and has that admitted.
+/// Asks the node for its identity, and asks the cluster to admit it.
 async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, MembersAnswer), Failure> {
     let ours = leader_status(client).await?;
     let (_, found) = node_status(client, address).await;

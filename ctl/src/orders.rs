@@ -22,7 +22,7 @@ pub async fn transfer_leader(options: TransferOptions) -> Result<(), Failure> {
     options.output.show(&answer, format!("ok, node {} {what}\n", answer.from))
 }
 
-/// `path`, with what is to be reached in its query if that is given.
+/// `path`, with the target in its query if there is one.
 fn path_to(path: &str, to: Option<impl Display>) -> String {
     to.map_or_else(|| path.to_owned(), |to| format!("{path}?to={to}"))
 }
@@ -55,7 +55,7 @@ pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     if failed.is_empty() { Ok(()) } else { Err(Failure::error(failed.join("; "))) }
 }
 
-/// What the node answers, or why it takes none.
+/// The node's answer, or the reason why it takes no snapshot.
 async fn order_snapshot(client: &Client, endpoint: &str, call: &Call) -> Result<SnapshotAnswer, String> {
     let answer = client.ask(endpoint, call).await.map_err(|error| error.to_string())?;
     if !answer.status.is_success() {

@@ -142,7 +142,7 @@ mod tests {
         let unsent = Err(HttpError::NotSent { target: "t".into(), cause: "c".into() });
         let html =
             Ok(Answer { status: StatusCode::BAD_GATEWAY, headers: HeaderMap::new(), body: "<html>".into() });
-        // Result, verdict on a write that must not be repeated, verdict on what may be.
+        // Each row: a result, the verdict if the request must not be repeated, and the verdict if it may.
         let table = [
             (lost, 'U', 'M'),
             (unsent, 'N', 'N'),

@@ -1,4 +1,4 @@
-//! The command line of raft-kv, and the configuration that it comes to.
+//! The command line of raft-kv, and the resulting configuration.
 
 #![no_main]
 

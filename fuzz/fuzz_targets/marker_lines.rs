@@ -1,4 +1,4 @@
-//! The lines of the file that says whose a directory is, their checksum being right.
+//! The lines of a directory's marker file, with a correct checksum.
 
 #![no_main]
 

@@ -19,7 +19,7 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
 /// Gives `input` to the decoder of that name.
 ///
 /// # Panics
-/// If it does not keep what every decoder must, or there is none of that name.
+/// If the decoder breaks a rule for all decoders, or no decoder has this name.
 pub fn check(name: &str, input: &[u8]) {
     let decoder = decoders().find(|decoder| decoder.name == name).expect("each target is named after a decoder");
     openraft_hostile::check(decoder, input);

@@ -90,7 +90,7 @@ impl Spares {
         state.wanted = None;
         let id = state.next_id;
         state.next_id += 1;
-        // Those are too small by now. They may also be the room that the new one needs.
+        // These files have become too small. Removing them also frees disk space for the new one.
         let small = std::mem::take(&mut state.files);
         drop(state);
         small.iter().for_each(|file| self.remove(file.id()));

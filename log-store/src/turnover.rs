@@ -173,7 +173,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
         let mut left = new_bytes / SPARSE;
         let mut chosen = Vec::new();
-        // The oldest first: the others may yet be purged. The newest one must stay until its successor is durable.
+        // The oldest first, because the others may still be purged. The newest one must stay until its successor is
+        // durable.
         for (number, segment) in &self.journal.segments {
             let bytes = bytes(segment);
             if Some(*number) != self.journal.newest && bytes < segment.file.len() / SPARSE && bytes <= left {

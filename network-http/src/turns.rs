@@ -20,7 +20,7 @@ pub(crate) type Message = Vec<Bytes>;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
-/// See above.
+/// A queue for each stream of a connection, served in turn.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<Waiting>);
 

@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for AnyCommand {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut bytes: A) -> Result<AnyCommand, A::Error> {
                 let mut rest = Vec::new();
-                // The one error that a byte can give is that there is none.
+                // Reading a byte can fail only at the end of the input.
                 while let Ok(Some(byte)) = bytes.next_element() {
                     rest.push(byte);
                 }

@@ -1,5 +1,5 @@
-//! How a node comes into its cluster, beside everything else that it does: it forms one with the others of a list, or
-//! asks the members of one that exists. Afterwards what peers that form are told follows the membership.
+//! The task that makes a node a member: it forms a cluster with the listed nodes, or joins one that exists. Afterwards
+//! it keeps the answers to forming peers up to date with the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::parts::NodeNetwork;
 use crate::whois::{Found, whois};
 use crate::{NodeTypeConfig, Token};
 
-/// How long the first leader of a cluster waits before it asks again what the other nodes know.
+/// How long the first leader of a cluster waits before it checks the versions of the other nodes again.
 const VERSION_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
 
 /// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival<C: NodeTypeConfig> {
-    /// Of a cluster that it forms with the others of its list.
+    /// It forms a cluster with the other listed nodes.
     Forming,
     /// Of one that exists.
     Joining(Joining<C>),
@@ -43,7 +43,7 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) identity: Arc<dyn IdentityStore<C>>,
     /// Where the others find this node.
     pub(crate) me: BasicNode,
-    /// Where an operator says that other nodes are.
+    /// The addresses of other nodes that the operator has given.
     pub(crate) given: Vec<BasicNode>,
     pub(crate) dialer: Dialer,
     pub(crate) token: Option<Token>,
@@ -52,9 +52,9 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
 
 /// What a node that arrives waits for, in words for an operator.
 pub(crate) enum Waiting {
-    /// For the others of a list.
+    /// It waits for the other listed nodes.
     Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
-    /// For a member that answers.
+    /// It waits for a member to answer.
     Joining(watch::Receiver<String>),
 }
 
@@ -68,7 +68,7 @@ impl Waiting {
                 let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
                 let peers = status.peers.iter().filter(|_| !status.formed);
                 let missing = peers.filter_map(|(id, peer)| match peer {
-                    // The network says itself where it looked for whom.
+                    // The network's error already names the node and its address.
                     PeerFormation::Waiting { reason } if reason.contains(address(id)) => {
                         Some(format!("for node {id}: {reason}"))
                     }
@@ -82,7 +82,7 @@ impl Waiting {
         }
     }
 
-    /// All of them as one, with what they mean.
+    /// All of them in one sentence, with an explanation.
     pub(crate) fn sentence(&self) -> String {
         let sentences = self.sentences();
         if sentences.is_empty() {
@@ -108,7 +108,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
     }
 
-    /// Lets the node arrive, if its directory belongs to no cluster, and keeps its peers informed until the node ends.
+    /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the node ends.
     pub(crate) async fn arrive(self, arrival: Arrival<C>, standing: watch::Sender<Standing>) {
         tokio::select! {
             biased;
@@ -118,7 +118,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// Ends only where the node can never become a member.
+    /// Returns early only if the node can never become a member.
     async fn become_member(&self, arrival: Arrival<C>, standing: &watch::Sender<Standing>) {
         if !self.raft.is_initialized() {
             let forming = matches!(arrival, Arrival::Forming);
@@ -148,7 +148,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         tokio::join!(self.formation.follow(&self.raft), addresses);
     }
 
-    /// Tells the cluster where this node is found, if that is not what the membership states.
+    /// Sends this node's address to the cluster, if the membership has another one.
     async fn keep_address(&self) {
         let id = self.raft.replica().node_id;
         let metrics = self.raft.metrics();
@@ -169,7 +169,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
             let mut up_to_date = metrics.clone();
             tokio::select! {
                 biased;
-                // It may be told by the cluster's log, or by an operator.
+                // The change may arrive in the log first, for example if an operator has made it.
                 () = up_to_date.wait_for(|metrics| self.outdated(metrics).is_none()).map(drop) => return,
                 () = self.tell_as_leader(metrics.clone()) => {}
                 told = self.tell(known.promote, others.into_iter().collect()) => match told {
@@ -188,7 +188,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// What the membership states of this node, if its address is another by now.
+    /// This node's record in the membership, if it has an old address.
     fn outdated(&self, metrics: &RaftMetrics<C>) -> Option<Member<u64, BasicNode>> {
         let membership = &metrics.membership.membership;
         let me = self.raft.replica();
@@ -196,7 +196,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         (known.node != self.me).then(|| known.clone())
     }
 
-    /// Asks the members to take down the new address, as a joiner does, until the leader has done so.
+    /// Sends join requests with the new address to the members, until the leader has stored it.
     async fn tell(&self, promote: bool, others: Vec<BasicNode>) -> Result<ClusterId, JoinError> {
         if others.is_empty() {
             return std::future::pending().await;
@@ -205,7 +205,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         joining.join(&*self.network, &self.env).await
     }
 
-    /// Waits until this node leads, and then takes down its own address.
+    /// Waits until this node leads, and then writes its own address into the membership.
     async fn tell_as_leader(&self, mut metrics: watch::Receiver<RaftMetrics<C>>) {
         let me = self.raft.replica();
         if metrics.wait_for(|m| m.current_leader == Some(m.id)).await.is_err() {
@@ -228,8 +228,9 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// The first leader of a new cluster gives it the newest version at once if all listed nodes know it: there is no earlier
-    /// release to go back to. If one does not, or the leader is lost before, that is left to an operator.
+    /// The first leader of a new cluster raises it to the newest version, if all listed nodes know that version. A new
+    /// cluster has no earlier release to go back to. If a node is older, or the leader fails first, an operator must
+    /// raise it.
     async fn begin_with_the_newest_version(&self) {
         let mut metrics = self.raft.metrics();
         loop {
@@ -259,7 +260,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
 
     async fn join(&self, joining: &Joining<C>) -> Result<(), String> {
         joining.join(&*self.network, &self.env).await.map_err(|error| error.to_string())?;
-        // The log comes from the leader, and the membership with it. An error is the node's end.
+        // Wait for the membership, which comes with the leader's log. An error means that the node has ended.
         let mut metrics = self.raft.metrics();
         let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
         Ok(())

@@ -47,7 +47,7 @@ const ORDERS: Decoder = Decoder {
 
 type AnOrder = Order<<Types as RaftTypeConfig>::D>;
 
-/// A byte that says which, and the body of an order between nodes, or of its answer.
+/// The body of an order between nodes, or of its answer. The first byte selects which.
 fn order(input: &[u8]) -> Result<Vec<u8>, String> {
     let (&which, body) = input.split_first().ok_or("no body")?;
     let again = match which {
@@ -102,7 +102,7 @@ const ADMIN_QUERIES: Decoder = Decoder {
     memory_per_byte: 40,
 };
 
-/// A letter that says which, and the query string of an admin route.
+/// The query string of an admin route. The first letter selects the route.
 #[cfg(feature = "routes")]
 fn admin_query(input: &[u8]) -> Result<Vec<u8>, String> {
     let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;

@@ -44,7 +44,7 @@ impl<A: App> States<A> {
         Box::new(move |group, snapshots| {
             let state = SharedApp::new();
             let mut all = states.lock();
-            // Now and then: there may be thousands.
+            // Clean up only now and then, because there may be thousands of groups.
             if all.len().is_power_of_two() {
                 all.retain(|_, state| state.upgrade().is_some());
             }
@@ -298,14 +298,14 @@ impl<A: App> Group<A> {
     }
 }
 
-/// What a node says of its replica of a group.
+/// The status of a node's replica of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupInfo {
     /// The number of the group.
     pub group: u64,
     /// As [`NodeStatus::role`]; also `joining`, `failed`, and `destroyed` if the group has ended.
     pub role: String,
-    /// The term of the vote in force.
+    /// The term of the replica's current vote.
     pub term: u64,
     /// The node that leads, as far as this replica knows.
     pub leader: Option<u64>,
@@ -327,7 +327,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.inner.groups()
     }
 
-    /// What this node says of each of its groups.
+    /// The status of each of this node's groups.
     pub fn group_list(&self) -> Vec<GroupInfo> {
         let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
         groups.into_iter().map(|(group, status)| info(group, status)).collect()

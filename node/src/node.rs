@@ -35,7 +35,7 @@ impl<A: App> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Begins to describe node `id`, which keeps everything in `directory`.
+    /// Creates a builder for node `id`, which keeps all its data in `directory`.
     #[cfg(feature = "sled")]
     pub fn builder(id: u64, directory: impl Into<PathBuf>) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         NodeBuilder::in_directory(id, directory.into())

@@ -16,7 +16,8 @@ use crate::metrics::Counters;
 /// The largest encoded size of an order without the proposal in it: its kind and its client session.
 pub(crate) const ORDER_OVERHEAD_BYTES: usize = 64;
 
-/// What only a leader carries out. Variants are only ever added at the end: nodes of two versions exchange it.
+/// A request that only the leader can carry out. Add variants only at the end, because nodes of different releases
+/// exchange it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Order<D> {
     /// A proposal. Answered with its log id and the state machine's reply.
@@ -24,7 +25,7 @@ pub(crate) enum Order<D> {
     /// A change of the members that may be repeated. Answered with the index of the entry that states it, if there was
     /// anything to change.
     Change(MembershipChange<u64, BasicNode>),
-    /// Another leader: the one named, or the best. Answered with who led before.
+    /// A leader transfer to the given node, or to the most suitable one. Answered with the previous leader.
     Transfer(Option<u64>),
     /// A greater version of the cluster: the one named, or the newest that all members know. Answered with the version that
     /// the cluster has then. A leader of release 0.1.0 refuses it.
@@ -135,7 +136,7 @@ fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
-        // A failure of the node, or one that this match does not know: it may yet take effect.
+        // The node has failed, or the error is of a newer kind. The order may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     }
 }
@@ -168,7 +169,7 @@ async fn change<C: NodeTypeConfig>(
     }
 }
 
-/// The entry that states the changed membership, or what came of the order instead.
+/// The log id of the new membership, or the outcome if the change has failed.
 fn changed<C: NodeTypeConfig, E>(
     result: Result<Result<LogId<u64>, ChangeMembershipError<C>>, E>,
     within: Duration,
@@ -189,7 +190,7 @@ fn changed<C: NodeTypeConfig, E>(
             Outcome::Unknown(error.to_string())
         }
         ChangeMembershipError::Refused(_) => Outcome::Refused(error.to_string()),
-        // One that this match does not know: it may yet take effect.
+        // After an error of a newer kind, the change may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     })
 }
@@ -207,7 +208,7 @@ async fn transfer<C: NodeTypeConfig>(raft: &Raft<C>, to: Option<u64>) -> Outcome
         Ok(()) => Outcome::done(&me),
         Err(error @ TransferError::NotLeader(_)) => Outcome::NotTaken(error.to_string()),
         Err(error @ TransferError::Refused(_)) => Outcome::Refused(error.to_string()),
-        // A failure of the node, or one that this match does not know: it may yet take effect.
+        // The node has failed, or the error is of a newer kind. The order may still take effect.
         Err(error) => Outcome::Unknown(error.to_string()),
     }
 }

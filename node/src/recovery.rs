@@ -120,8 +120,8 @@ impl Survivor {
         })
     }
 
-    /// Asks the other members at their addresses, and says of each that answers who and where it is. Something that accepts
-    /// a connection and then says nothing counts: it may be a member that hangs.
+    /// Contacts the other members, and returns the id and address of each that answers. An address that accepts the
+    /// connection and then sends nothing counts too, because it may be a member that hangs.
     pub async fn answering(&self) -> Vec<String> {
         let others = self.members.iter().filter(|member| member.id != self.id);
         let asked = others.map(async |member| {

@@ -1,5 +1,5 @@
-//! What a node serves on its port beside Raft's messages. Orders of other nodes are taken here; every other request goes to
-//! the routes for clients, or, in a build without them, to [`Bare`].
+//! Serves the requests on a node's port that are not Raft messages. It handles the orders that other nodes forward.
+//! Every other request goes to the routes for clients, or to [`Bare`] in a build without them.
 
 use std::convert::Infallible;
 use std::sync::Weak;
@@ -31,8 +31,8 @@ pub(crate) const SCHEME: &str = "Bearer realm=\"openraft\"";
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
 
-/// Refuses requests without the token, if there is one. Takes the orders of other nodes; what else comes goes to `rest`. It
-/// does not keep the node alive.
+/// Checks the token, if the node has one. Handles the orders of other nodes, and passes all other requests to `rest`.
+/// It does not keep the node alive.
 pub(crate) struct Served<C: NodeTypeConfig, S> {
     node: Weak<Inner<C>>,
     /// The largest order that is read, with its address.
@@ -107,7 +107,7 @@ async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
     answer
 }
 
-/// Carries out what another node sends, in the belief that this one leads.
+/// Carries out an order that another node has forwarded, because it takes this node for the leader.
 async fn take_order<C: NodeTypeConfig>(
     node: Weak<Inner<C>>,
     largest: usize,
@@ -178,7 +178,8 @@ async fn judge<C: NodeTypeConfig>(
     }
 }
 
-/// What a node without routes for clients answers: its status, by which other nodes know who is at an address.
+/// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
+/// address.
 #[cfg(not(feature = "routes"))]
 pub(crate) struct Bare<C: NodeTypeConfig>(Weak<Inner<C>>);
 

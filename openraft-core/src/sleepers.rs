@@ -38,7 +38,7 @@ pub struct Sleepers(Arc<Inner>);
 struct Inner {
     env: Env,
     beds: Mutex<Beds>,
-    /// Told when the watch has to look again.
+    /// Wakes the timer task when its next deadline may have changed.
     changed: Notify,
     /// The configuration of the group that was started last.
     config: Mutex<Option<Arc<Config>>>,

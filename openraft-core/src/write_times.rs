@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft_engine::Timestamp;
 
-/// The shortest time that is told from others. Each further limit is twice as long.
+/// The upper limit of the first bucket. Each further limit is twice as long.
 const SHORTEST: Duration = Duration::from_micros(100);
 const LIMITS: usize = 18;
 

@@ -14,13 +14,13 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), OpenError> {
     create_private_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))
 }
 
-/// sled writes the table of pages that it makes on opening under this name before it renames it, and takes a file left
-/// half written by a crash for the newest table.
+/// When sled opens, it writes its page table under this name and then renames it. After a crash, it would mistake a
+/// partly written file for the newest table.
 pub(crate) fn remove_half_written(dir: &Path) -> Result<(), OpenError> {
     remove_files(dir, |name| name.starts_with("snap.") && name.ends_with(".generating"))
 }
 
-/// What sled had made of a directory whose creation was cut short: it held nothing that anyone was told of.
+/// Removes sled's files from a directory whose creation was interrupted. They hold no acknowledged data.
 pub(crate) fn remove_half_created(dir: &Path) -> Result<(), OpenError> {
     remove_files(dir, |name| name == "db" || name == "conf" || name.starts_with("snap."))
 }
@@ -51,13 +51,13 @@ pub(crate) fn open_sled(dir: &Path, cache_bytes: u64, segment_size: usize) -> Re
         .path(dir)
         .cache_capacity(cache_bytes)
         .segment_size(segment_size)
-        // One writer flushes when it has something to say; a second one in the background would only disturb it.
+        // Our writer flushes after each batch, so sled's background flusher is not needed.
         .flush_every_ms(None)
         .print_profile_on_drop(false);
     let mut tries = WIND_UP_TRIES;
     loop {
-        // We hold the directory's own lock, so that sled's can only be held by threads that still wind up an earlier
-        // handle of this very process.
+        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they close an
+        // earlier handle.
         let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| config.open()));
         match opened {
             Ok(Ok(db)) => return Ok(db),

@@ -16,7 +16,7 @@ use crate::error::OpenError;
 use crate::marker::LOCK_FILE;
 use crate::store::draw_id;
 
-/// How long an opening waits for an earlier handle of this process to let go: tries, and the pause between them.
+/// How often, and at which interval, opening is retried while this process still closes an earlier handle.
 pub(crate) const WIND_UP_TRIES: u32 = 100;
 pub(crate) const WIND_UP_PAUSE: Duration = Duration::from_millis(10);
 
@@ -36,7 +36,7 @@ pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
             Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
             Err(TryLockError::WouldBlock) => {
                 let holder = Holder::parse(&fs::read(&path).unwrap_or_default());
-                // A read that was given up, or a completion that held the last handle, may still wind up.
+                // A cancelled read, or a completion that held the last handle, may still be running.
                 if holder.name != own.name || tries == 0 {
                     return Err(holder.refuses(&own, dir));
                 }

@@ -1,4 +1,5 @@
-//! The exhaustive search finds what is broken, by a shortest way that a script replays, and says what it did not reach.
+//! The exhaustive search finds a defect by a shortest path, which a script can replay. It also reports what it did not
+//! reach.
 
 use std::time::Duration;
 

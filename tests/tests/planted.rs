@@ -1,4 +1,5 @@
-//! What `bin/planted` plants still applies, and every bug that `docs/protocol.md` knows of others is among it.
+//! Checks that every planted defect still applies, and that each bug of other libraries in `docs/protocol.md` is
+//! planted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ fn defects() -> Vec<Defect> {
     kinds.into_iter().flat_map(|kind| kind.defects).collect()
 }
 
-/// Whoever edits a line in which a defect is planted plants it anew: see `openraft_tests::planted`.
+/// If you edit a line in which a defect is planted, update the defect: see `openraft_tests::planted`.
 #[test]
 fn every_planted_change_still_applies() {
     let broken: Vec<String> =

@@ -1,4 +1,4 @@
-//! The simulation repeats itself, covers what it is for, finds nothing, and finds what it should.
+//! The simulation is reproducible, covers its cases, passes on correct code, and finds planted defects.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! How an author simulates a state machine of his own: a counter that many clients increase, under every fault that the
-//! library is tested with.
+//! An example of simulating your own state machine: a counter that many clients increase, under all faults with which
+//! the library is tested.
 
 use openraft_adapters::memory::{MemApp, MemSnapshots, MemStateMachine, MemStateReader};
 use openraft_adapters::{LogIdOf, RaftStateMachine, declare_raft_types};
@@ -43,7 +43,7 @@ impl<const FORGETS: bool> Subject for Counter<FORGETS> {
     type Answer = u64;
     type Disk = MemSnapshots<Types>;
     type View = MemStateReader<Types, Sum<FORGETS>>;
-    /// Who it is, and how many additions it has made.
+    /// The client's id, and the number of its additions.
     type Client = (u64, u64);
 
     fn open(&self, disk: &Self::Disk) -> (Box<dyn RaftStateMachine<Types>>, Self::View) {
@@ -68,7 +68,8 @@ impl<const FORGETS: bool> Subject for Counter<FORGETS> {
         view.with(|sum| sum.0)
     }
 
-    /// Whatever is read holds at least what was certainly added before, and at most what may have been added until then.
+    /// A read must include all additions that were acknowledged before it, and only those that may have taken effect
+    /// until then.
     fn judge(&self, history: &[Operation<Self>]) -> Result<(), String> {
         for operation in history {
             let (Outcome::Read(seen) | Outcome::Written(seen)) = operation.outcome else { continue };

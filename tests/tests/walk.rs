@@ -1,5 +1,5 @@
-//! The walk fails where a page is wrong, and says where; and the pages can be walked at all. Whether they are right, only
-//! `bin/walk` can tell.
+//! Checks that the walk reports the place of an error in a page, and that it can parse our pages. `bin/walk` checks
+//! their content.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time.
 

@@ -1,4 +1,4 @@
-//! What a client is told that repeats its writes, and that a restored table continues like the one that was stored.
+//! The answers to a client that repeats its writes, also after the table of sessions was restored.
 
 use openraft_engine::LogId;
 use rand::rngs::SmallRng;

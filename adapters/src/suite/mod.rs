@@ -1,4 +1,4 @@
-//! Conformance suites: what an author runs over an adapter of his own.
+//! Conformance suites, which authors run on their own adapters.
 //!
 //! # Layout
 //!

@@ -19,8 +19,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The head of an append of entries that follow `prev_log_id`, for a follower on store `to`. It carries the newest
     /// position and asks for the promise.
     ///
-    /// Meaningful only while this node leads. A driver whose senders run apart from the engine fills in the same from
-    /// what it handed them: the vote must be that of the leadership for which the entries were read.
+    /// Valid only while this node leads. If your senders run on other tasks than the engine, build the header from the
+    /// values that you gave them: the vote must be that of the leadership under which the entries were read.
     pub fn append_header(&self, to: StoreId, prev_log_id: Option<LogId<NID>>) -> AppendHeader<NID> {
         self.leadership().append_header(to, prev_log_id, self.state.committed, self.state.position)
     }

@@ -439,7 +439,7 @@ mod tests {
     use super::*;
     use crate::Replica;
 
-    /// Every position is drawn a nanosecond after the one before, the first at 1.
+    /// Positions are a nanosecond apart, and the first is at 1.
     fn drawn(positions: u64) -> Timing<u64> {
         let mut timing = Timing::new(&EngineConfig::new(Replica { node_id: 1, store_id: StoreId(1) }, 1));
         for position in 1..=positions {

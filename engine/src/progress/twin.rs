@@ -1,7 +1,7 @@
 //! `Progress` against a model of a follower and of its stream, under every pattern of loss that proptest finds.
 //!
-//! The model knows both logs whole, so it can say at any moment what truly matches. The leader's side does what the
-//! replication task does, without time: pauses end when the test says so.
+//! The model has both logs, so it always knows which entries match. The leader's side acts like the replication task,
+//! but has no clock: the test ends each pause.
 
 use proptest::prelude::*;
 

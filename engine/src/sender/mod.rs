@@ -31,7 +31,7 @@ pub use leadership::Leadership;
 pub use report::{Promised, ReplicationReport};
 use report::{greater_index, lesser_index};
 
-/// What a [`Sender`] is told once.
+/// The settings of a [`Sender`].
 #[derive(Clone, Copy, Debug)]
 pub struct SenderConfig<NID> {
     /// What every message states about the leader.

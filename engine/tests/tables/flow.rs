@@ -41,7 +41,7 @@ impl Flow {
     }
 }
 
-/// Does it; returns what there is to say besides the state.
+/// Runs one command, and returns its output apart from the state.
 fn carry_out(progress: &mut Progress<u64>, command: &str, argument: &str) -> String {
     let number = || argument.parse::<u64>().expect("an index");
     match command {

@@ -1,5 +1,5 @@
-//! Tables in text files, which read as documentation: quorums, membership changes, `Progress`; and what must hold for
-//! all of them, against slow obvious twins.
+//! Tests of quorums, membership changes and `Progress`: tables in text files, and properties that are checked against
+//! simple reference implementations.
 
 mod flow;
 mod members;

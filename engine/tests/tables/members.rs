@@ -10,10 +10,10 @@ use crate::rows::ids;
 pub(crate) type Members = Membership<u64, String>;
 pub(crate) type Change = MembershipChange<u64, String>;
 
-/// The entry that states the membership by which a change begins.
+/// The membership entry with which a change begins.
 pub(crate) const STATED: (u64, u64, u64) = (1, 1, 10);
 
-/// `4*@b^10=addr-`: a node and what is out of the ordinary about it. Returns also whether it leaves.
+/// Parses a node and its attributes, such as `4*@b^10=addr-`. Also returns whether it leaves.
 fn node(word: &str) -> (u64, Member<u64, String>, bool) {
     let end = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
     let mut member = Member { store_id: StoreId(0xa), ..Member::default() };
@@ -36,7 +36,7 @@ fn node(word: &str) -> (u64, Member<u64, String>, bool) {
     (ids(&word[..end])[0], member, leaves)
 }
 
-/// `{1,2,3}+{2,3,4} 3- 5*`: voter sets, then the nodes of which there is more to say.
+/// Parses voter sets and then nodes with attributes, such as `{1,2,3}+{2,3,4} 3- 5*`.
 pub(crate) fn membership(text: &str) -> Members {
     let mut words = text.split_whitespace();
     let sets = words.next().expect("voter sets").split('+').map(|set| ids(set).into_iter().collect());

@@ -1,12 +1,13 @@
-//! Tables in text files: prose after `#`, rows `what is given => what comes of it`, blank lines between groups.
+//! Tables in text files: comments after `#`, rows of the form `input => result`, and blank lines between groups.
 
 use std::path::Path;
 
-/// Judges every row of the table `name`: `answer` says what comes of what is given, or begins anew when it is given
-/// nothing, between two groups. With `TABLES_WRITE=1` the answers are written into the file, to be read and committed.
+/// Checks every row of the table `name`. `answer` computes the result for an input. Between two groups it gets no
+/// input, and resets its state. With `TABLES_WRITE=1`, the results are written to the file; review them before you
+/// commit.
 ///
 /// # Panics
-/// If an answer is not the one in the file; with all rows where that is so.
+/// If a result differs from the file. The message lists all such rows.
 pub(crate) fn judge(name: &str, mut answer: impl FnMut(&str) -> String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tables").join(name);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

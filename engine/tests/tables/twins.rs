@@ -7,14 +7,14 @@ use proptest::prelude::*;
 
 use crate::members::{Change, Members, STATED, membership};
 
-/// What the obvious twin knows of a change: who votes and who is a node when all is done.
+/// The reference model of a change: the voters and the nodes after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sets {
     voters: BTreeSet<u64>,
     nodes: BTreeSet<u64>,
 }
 
-/// One change after the other, by the words of its documentation; `None` if it is refused.
+/// Applies a change as its documentation describes. Returns `None` if it is refused.
 fn twin(sets: &mut Sets, change: &Change) -> Option<()> {
     let known = |sets: &Sets, ids: &BTreeSet<u64>| ids.is_subset(&sets.nodes).then_some(());
     match change {
@@ -86,7 +86,7 @@ fn decides(membership: &Members, nodes: &BTreeSet<u64>) -> bool {
     membership.voters().iter().all(|set| (set & nodes).len() * 2 > set.len())
 }
 
-/// Every set of the nodes 1 to 6 that decides.
+/// Every quorum among the nodes 1 to 6.
 fn quorums(membership: &Members) -> Vec<BTreeSet<u64>> {
     let all = (0u64..64).map(|bits| (1..7).filter(|id| bits >> (id - 1) & 1 == 1).collect());
     all.filter(|nodes: &BTreeSet<u64>| decides(membership, nodes)).collect()
@@ -112,7 +112,7 @@ proptest! {
                 prop_assert_eq!(Sets { voters, nodes: nodes(&end) }, goal);
                 prop_assert_eq!(end.remaining(), &nodes(&end), "nobody is left who is to leave");
                 prop_assert!(end.voters()[0].iter().all(|id| !end.nodes()[id].promote), "who votes has no wish to");
-                // Until the end nobody is missing who is needed.
+                // No intermediate membership lacks a node that is needed.
                 prop_assert!(stated.is_joint() == (stated.voters()[0] != end.voters()[0]));
                 prop_assert!(nodes(&stated).is_superset(&nodes(&end)));
                 prop_assert!(!stated.is_joint() || nodes(&stated).is_superset(&nodes(&before)));

@@ -19,7 +19,7 @@ use crate::locked;
 use crate::writer::Writer;
 
 const GROUPS: u64 = 4;
-/// So many power failures come one after the other on the same disk.
+/// The number of power failures in a row on the same disk.
 const CUTS_EACH: u64 = 10;
 
 fn cuts() -> u64 {

@@ -112,7 +112,7 @@ impl MemoryDisk {
         self
     }
 
-    /// After so many more operations, the power is off.
+    /// Cuts the power after this number of further operations.
     pub(crate) fn power_for(&self, operations: u64) {
         locked(&self.0).power = operations;
     }
@@ -152,7 +152,7 @@ impl MemoryDisk {
         content.sync();
     }
 
-    /// So many times, there is no room for another file.
+    /// Lets this number of file creations fail because the disk is full.
     pub(crate) fn full_for(&self, creations: u64) {
         locked(&self.0).full = creations;
     }

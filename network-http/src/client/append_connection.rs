@@ -20,7 +20,7 @@ use crate::{OwnedTask, lock};
 /// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.
 type Arrival<NID> = Result<(Replica<NID>, Frame), NetworkError>;
 
-/// See above. It is closed when it is dropped, together with what was not sent yet.
+/// One connection for appends to a peer, which the streams of several groups share. It is closed when it is dropped, together with what was not sent yet.
 pub(crate) struct AppendConnection<C: RaftTypeConfig> {
     shared: Arc<ConnectionState<C>>,
     next_id: AtomicU64,

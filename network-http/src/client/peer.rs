@@ -21,7 +21,7 @@ use super::snapshot;
 use crate::frame::Kind;
 use crate::repair::{self, Wanted};
 
-/// See above. Clones are the same handle.
+/// The network of one group to one peer. Clones are the same handle.
 pub(crate) struct Peer<C: RaftTypeConfig> {
     pub(crate) route: Arc<Route<C>>,
     pub(crate) group: u64,

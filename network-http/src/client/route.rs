@@ -37,7 +37,7 @@ enum ControlSlot<C: RaftTypeConfig> {
 /// How many connections there are for appends. The number of a group decides which one it uses.
 const APPEND_CONNECTIONS: usize = 2;
 
-/// See above.
+/// The connections to one peer, which all groups share.
 pub(crate) struct Route<C: RaftTypeConfig> {
     shared: Arc<FactoryState<C>>,
     node_id: C::NodeId,

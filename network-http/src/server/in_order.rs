@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-/// See above.
+/// The pending answers of all groups on one stream.
 pub(super) struct InOrder<T> {
     under_way: FuturesUnordered<BoxFuture<'static, Answer<T>>>,
     /// The groups with messages that are not answered.

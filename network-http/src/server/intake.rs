@@ -23,7 +23,7 @@ use crate::transfers::{KeptBytes, Progress, SnapshotTransfers};
 /// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
 const LEAVING: Duration = Duration::from_secs(5);
 
-/// See above.
+/// The snapshots that this node is receiving.
 pub(crate) struct Intake<C: RaftTypeConfig> {
     transfers: SnapshotTransfers,
     state: Arc<Mutex<IntakeState<C>>>,

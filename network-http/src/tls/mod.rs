@@ -197,7 +197,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// Like [`reload`](Self::reload), and logs what came of it.
+    /// Like [`reload`](Self::reload), and logs the result.
     pub fn reload_and_log(&self) {
         match self.reload() {
             Ok(false) => {}

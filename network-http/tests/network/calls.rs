@@ -39,7 +39,7 @@ async fn votes_and_heartbeats_are_answered() {
 async fn an_answer_reaches_whoever_asked_though_a_later_question_is_answered_first() {
     let node = fake::node(2).await;
     let network = node.network();
-    // So that the connection is there, and takes the questions as they come.
+    // Open the connection first, so that the requests are sent as they are made.
     soon(network.heartbeat(heartbeat(1), LONG)).await.unwrap();
     node.raft.hold_votes.send_replace(true);
     let vote =
@@ -111,7 +111,7 @@ async fn a_request_to_join_needs_no_more_than_an_address() {
 
 #[tokio::test]
 async fn a_peer_that_is_down_is_unreachable_at_once_and_reached_again_when_it_is_up() {
-    // A port that is taken but not listened on: nobody else can be given it meanwhile.
+    // The port is bound but does not listen, so no other test can get it.
     let port = TcpSocket::new_v4().unwrap();
     port.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let addr = port.local_addr().unwrap();

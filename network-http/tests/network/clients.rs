@@ -102,7 +102,7 @@ async fn a_stop_lets_a_clients_request_finish_and_does_not_wait_for_peers() {
     });
     soon(node.slow_came.notified()).await;
     node.begin_stop();
-    // Once the address is closed the stop has begun; peers are still served on what they have.
+    // The shutdown has begun when the listener is closed. Peers are still served on their open connections.
     soon(async {
         while TcpStream::connect(node.addr).await.is_ok() {
             tokio::task::yield_now().await;

@@ -33,7 +33,7 @@ use tokio::task::JoinHandle;
 
 openraft_adapters::declare_raft_types!(pub(crate) T: D = String);
 
-/// Long enough never to be the reason for a result.
+/// A time limit that no passing test reaches.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 pub(crate) fn replica(node_id: u64) -> Replica<u64> {
@@ -317,7 +317,7 @@ pub(crate) struct TestNode {
     task: JoinHandle<()>,
 }
 
-/// Small times, so that tests of what passes with time are quick.
+/// Short times, so that tests of timeouts are quick.
 pub(crate) fn limits() -> ServerLimits {
     ServerLimits { drain_timeout: LONG, ..ServerLimits::default() }
 }

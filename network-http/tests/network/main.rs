@@ -1,4 +1,4 @@
-//! The network over real sockets on this machine, with a core that only pretends.
+//! Tests of the network over real sockets on this machine, with a fake core.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Sockets are not simulated.
 
 mod appends;

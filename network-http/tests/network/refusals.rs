@@ -1,4 +1,4 @@
-//! Handshakes that fail, over the wire: each reason reaches the one who connected.
+//! Failing handshakes over real sockets. The connecting node must get the reason.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ async fn every_reason_for_a_refusal_reaches_the_one_who_connected_and_the_server
         let network = network_from(identity, target, node.addr, HttpOptions::default());
         let error = soon(network.heartbeat(heartbeat(1), LONG)).await.unwrap_err();
         assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason.contains(words)), "{error}");
-        // Another try within the pause is answered alike, without a connection; other lanes share it.
+        // An attempt during the pause gets the same error without connecting. All kinds of streams share the pause.
         assert_eq!(soon(network.heartbeat(heartbeat(2), LONG)).await.unwrap_err(), error);
         assert_eq!(soon(network.append(append(1, 10), LONG)).await.unwrap_err(), error);
     }

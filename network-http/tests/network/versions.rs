@@ -1,4 +1,5 @@
-//! Programs of two releases: what each knows stands in a header, and the version of the cluster decides who may take part.
+//! Programs of two releases. Each sends its newest version in a header, and the cluster's version decides which nodes
+//! may take part.
 
 use std::convert::Infallible;
 use std::future::ready;

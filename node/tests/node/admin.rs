@@ -48,7 +48,7 @@ async fn any_node_is_asked_to_move_leadership_to_take_a_snapshot_and_to_remove_a
     let again = request(asked, "DELETE", &format!("/node/v1/members/{led}"), b"").await;
     assert_eq!((again.status, &again.json()["log_index"]), (200, &().into()));
 
-    // It runs on, and can be added again as it is.
+    // A removed node keeps running, and can be added again with its data.
     let store = nodes[led as usize - 1].raft().replica().store_id;
     let address = nodes[led as usize - 1].address();
     let path = format!("/node/v1/members/{led}?address={address}&store_id={store}");

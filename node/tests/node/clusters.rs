@@ -291,7 +291,7 @@ async fn writes_for_which_there_is_no_room_are_told_so_at_once_and_are_not_writt
     });
     let node = node.start().await.unwrap();
     node.ready().await.unwrap();
-    // Two of them are more than there is room for.
+    // Two of these writes exceed the limit.
     let writes = (0..20).map(|i| node.write(format!("{i} {}", "x".repeat(60_000))));
     let written = futures::future::join_all(writes).await;
     let done = written.iter().filter(|written| written.is_ok()).count();

@@ -47,7 +47,7 @@ impl<C: RaftTypeConfig> IdentityStore<C> for MemIdentity<C> {
     }
 }
 
-/// What an application's node keeps when it is ended.
+/// The data that survives a restart of the node.
 #[derive(Clone)]
 struct Kept {
     identity: Arc<MemIdentity<NodeTypes<Words>>>,
@@ -79,7 +79,7 @@ async fn an_application_on_stores_of_the_authors_own_keeps_its_state_in_their_lo
     }
     nodes[0].write("in the snapshot".to_owned()).await.unwrap();
     for node in &nodes {
-        // Whoever has not applied it yet would take an older one.
+        // A node that has not applied it yet would take an older snapshot.
         node.read(0, Consistency::Linearizable).await.unwrap();
         node.raft().trigger().snapshot().await.unwrap();
         node.raft().metrics().wait_for(|m| m.snapshot.is_some()).await.unwrap();
@@ -134,7 +134,7 @@ impl MemApp<Types> for Sum {
     }
 }
 
-/// The network over HTTP/2, with a look at what goes through it.
+/// The network over HTTP/2, wrapped so that the test can observe it.
 struct Counting {
     network: HttpNetwork<Types>,
     formed: Arc<AtomicUsize>,

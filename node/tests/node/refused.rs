@@ -1,4 +1,4 @@
-//! Nodes that can never come into their cluster say so, instead of letting everybody wait.
+//! A node that can never become a member returns an error instead of letting callers wait.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::http::request;
 use crate::shared::{Words, end, listeners, tokio_listener};
 use openraft_node::{Consistency, Node, ReadError, ReadyError, WriteError};
 
-/// Whatever waits waits as long as this, which no test does: what is answered was answered sooner.
+/// A timeout longer than any test. So no answer in these tests is caused by a timeout.
 const HOUR_MS: u64 = 3_600_000;
 
 /// Longer than anything takes that does not wait.
@@ -46,7 +46,7 @@ async fn a_node_whose_join_is_refused_for_good_fails_its_callers_with_the_reason
     is_excluded(&joiner, "the cluster refuses this node: this is the cluster \"openraft\"").await;
     joiner.shutdown().await.unwrap();
 
-    // A second one of a follower, on a directory of its own.
+    // A second process with the id of a follower, on its own directory.
     let leader = nodes[0].raft().metrics().borrow().current_leader.unwrap();
     let (id, asked) = (leader % 3 + 1, nodes[leader as usize - 1].address());
     let (_, _, listener) = listeners(1).remove(0);

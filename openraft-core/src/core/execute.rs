@@ -147,11 +147,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn submit_apply(&mut self) -> Result<bool, Fatal> {
         let Some((since, upto)) = self.work.apply.take() else { return Ok(false) };
         if self.work.repair.stops_applying() {
-            // Ordered again when the damaged entry is there.
+            // The core orders this again after the damaged entry is repaired.
             return Ok(false);
         }
         let tail = self.tail.suffix(since..upto.index + 1);
-        // The tail may end before `upto` only if it holds nothing of it at all.
+        // The tail ends before `upto` only if it has none of these entries.
         let tail = if tail.end_index() == Some(upto.index + 1) { tail } else { EntryRange::empty() };
         Ok(self.state_machine.apply(since, upto, tail)?)
     }

@@ -176,7 +176,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(())
     }
 
-    /// If the entry is there for which the state machine waits, orders again what it has not applied.
+    /// If the entry for which the state machine waits is repaired, orders the remaining entries to be applied.
     fn resume_applying(&mut self) {
         let repair = &mut self.work.repair;
         let Some(next) = repair.stopped_at else { return };
@@ -243,7 +243,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         tracing::warn!(id = %self.me.node_id, entry = first, "no other member has sent the damaged entry: they are asked again");
         self.work.repair.step = Step::Pauses(now + PAUSE);
         if self.engine.is_leader() && first >= self.engine.applied().next_index() {
-            // Without a voter that can take over, this node leads on.
+            // If no voter can take over, this node remains the leader.
             self.engine.transfer_leader(now, NOBODY, None);
         }
         self.execute(None)
@@ -305,7 +305,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn send_snapshot_to(&mut self, follower: ReplicaOf<C>) {
         if let Some(replication) = self.work.replications.get(&follower.node_id) {
             replication.handle.send_snapshot();
-            // The task looks when it is told something.
+            // An update wakes the replication task.
             self.work.replicate.get_or_insert_default();
         }
     }

@@ -109,7 +109,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         .await
     }
 
-    /// Takes what has come. If there is nothing, the core needs no task for the time of `pause`.
+    /// Takes the waiting messages. If there are none, the core sleeps without a task for `pause`.
     fn take_or_sleep(&mut self, pause: Duration) -> Result<(), End> {
         if self.inbox.take_any(&mut self.work.taken).map_err(|Closed| Fatal::Stopped)? {
             return Ok(());
@@ -340,7 +340,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         if update.unreadable {
             tracing::warn!(id = %self.me.node_id, %target, "another voter is to lead: this log lacks what a follower needs");
-            // Without a voter that can take over, this node leads on.
+            // If no voter can take over, this node remains the leader.
             self.engine.transfer_leader(now, NOBODY, None);
         }
     }

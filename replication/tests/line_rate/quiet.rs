@@ -1,4 +1,4 @@
-//! What a task costs that has nothing to do, or nobody to do it with.
+//! The cost of a task that is idle, or whose follower is unreachable.
 
 use openraft_adapters::engine::AppendResult;
 

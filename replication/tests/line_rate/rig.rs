@@ -170,7 +170,7 @@ impl Network {
         Arc::new(Self { peer: Mutex::new(peer), changed: Notify::new() })
     }
 
-    /// The peer has something to say, or behaves otherwise from now on.
+    /// Signals that the peer has a reply, or that its behaviour has changed.
     fn tell(&self) {
         self.changed.notify_waiters();
         let reader = self.peer().reader.take();
@@ -363,8 +363,7 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// A task under a leader that was elected with `entries` entries of its own term in its log and the whole of it in
-    /// memory. Nothing is told to it yet.
+    /// A task whose leader has `entries` entries of its own term, all in memory. The task has had no update yet.
     pub(crate) fn new(entries: u64) -> Self {
         Self::with((0..entries).map(id).collect(), config())
     }
@@ -423,7 +422,7 @@ impl Rig {
         rig
     }
 
-    /// Tells the task what the last update said, changed by `change`, and lets it work.
+    /// Sends the task the last update, modified by `change`, and lets it run.
     pub(crate) async fn update(&self, change: impl FnOnce(&mut LeaderUpdate<Types>)) {
         let update = {
             let mut latest = self.latest.lock().expect("not poisoned");
@@ -485,7 +484,7 @@ impl Rig {
         self.settle().await;
     }
 
-    /// Lets all tasks do what they can without time going on.
+    /// Runs all tasks until they wait, without advancing the time.
     pub(crate) async fn settle(&self) {
         for _ in 0..20 {
             tokio::task::yield_now().await;

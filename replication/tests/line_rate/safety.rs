@@ -1,4 +1,4 @@
-//! What must never be sent, and what must never be believed.
+//! Messages that the task must never send, and replies that it must ignore.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Recording peers and the cluster: the first one for ever.
+//! Recording peers and the cluster. The first record is never replaced.
 
 use openraft_adapters::IdentityStore;
 use openraft_adapters::engine::{ClusterId, Replica, StoreId};

@@ -1,4 +1,4 @@
-//! Which directories are opened, and what is said of those that are not.
+//! Which directories can be opened, and the errors for the others.
 
 use std::fs;
 
@@ -281,7 +281,7 @@ fn a_creation_cut_short_is_begun_anew() {
     open(dir.path());
 }
 
-/// What is not `complete` was cut short, and is removed: a single changed letter must not read so.
+/// A store that is not marked `complete` is removed. So one changed letter must not make it look incomplete.
 #[tokio::test]
 async fn a_damaged_marker_is_refused_and_costs_no_data() {
     let dir = tempfile::tempdir().unwrap();

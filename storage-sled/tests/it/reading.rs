@@ -28,7 +28,7 @@ async fn a_read_during_a_truncation_never_mixes_two_logs() {
                     terms.dedup();
                     assert_eq!(terms.len(), 1, "entries of several logs: {terms:?}");
                 }
-                // Just cut: the log ends before what was asked for.
+                // The log was just truncated, and ends before the requested entries.
                 Err(ReadError::Storage(error)) => {
                     assert!(error.to_string().contains("the log holds"), "{error}")
                 }

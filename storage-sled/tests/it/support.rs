@@ -1,4 +1,4 @@
-//! What the tests share: the types, short ways to write and read, and a database opened behind the store's back.
+//! Helpers for the tests: types, shortcuts for writing and reading, and direct access to the sled database.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Stories over clusters of real cores in memory, on virtual time.
+//! Tests of clusters of real cores in memory, on virtual time.
 
 use std::time::Duration;
 
@@ -283,7 +283,7 @@ async fn a_shut_down_node_finishes_what_was_proposed_and_refuses_the_rest() {
     let (results, stopped) = tokio::join!(futures::future::join_all(writes), cluster.raft(leader).shutdown());
     stopped.unwrap();
     for result in &results {
-        // Applied, or certainly not proposed: nobody is left with an unknown outcome.
+        // Each write is applied or certainly not proposed. None has an unknown outcome.
         assert!(matches!(result, Ok(_) | Err(WriteError::NotLeader(_))), "{result:?}");
     }
     assert!(matches!(

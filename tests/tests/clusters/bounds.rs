@@ -1,4 +1,4 @@
-//! Stories of the byte budget: it is spent, it is given back, and nobody stays stuck on it.
+//! Tests of the memory budget: bytes are reserved and released, and no node blocks on it for ever.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 
@@ -59,7 +59,7 @@ async fn after_bursts_and_refusals_nothing_is_held() {
         let results = join_all(writes).await;
         refused += results.iter().filter(|r| matches!(r, Err(WriteError::Overloaded { .. }))).count();
         let follower = cluster.others(leader)[0];
-        // A follower that is yet to be told what is committed may be full itself.
+        // A follower that does not know of the commit yet may have a full budget too.
         nothing_held(&cluster).await;
         let turned_away = cluster.raft(follower).client_write(filler(0)).await;
         assert!(matches!(turned_away, Err(WriteError::NotLeader(_))), "{turned_away:?}");

@@ -1,4 +1,5 @@
-//! Stories of how a node ends: asked to, by its last handle, by a panic; and what it holds on to until then.
+//! Tests of how a node ends: by shutdown, when its last handle is dropped, or by a panic. Also which resources it holds
+//! until then.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 
@@ -30,7 +31,7 @@ async fn when_the_last_handle_goes_the_node_goes_with_all_its_tasks() {
     drop(node.raft);
     within(5, async { while metrics.changed().await.is_ok() {} }).await;
     assert_eq!(metrics.borrow().fatal, Some(Fatal::Stopped));
-    // A vote request of the election long past may have a moment left; nothing else has.
+    // Only a vote request of the earlier election may still run for a moment.
     within(5, async {
         while !node.tasks.running().is_empty() {
             tokio::task::yield_now().await;
@@ -61,7 +62,7 @@ async fn shutdown_returns_while_a_snapshot_transfer_hangs() {
         snapshot_every_entries: Some(20),
         snapshot_keep_entries: 5,
         purge_pin_bytes: 1_000,
-        // So little memory that the follower cannot be fed from it.
+        // With so little memory, the follower's entries must be read from the log store.
         memory_budget_bytes: 24_000,
         max_proposal_bytes: 2_000,
         ..config()

@@ -1,4 +1,4 @@
-//! Stories of reads on nodes that do not lead, on virtual time.
+//! Tests of reads on nodes that do not lead, on virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ fn config() -> Config {
     Config { snapshot_every_entries: None, ..Config::default() }
 }
 
-/// What becomes of each message about a read index; all others arrive at once. Counts the questions.
+/// Decides what happens to each read index message, and counts the requests. All other messages arrive at once.
 fn fate_of_questions(cluster: &Cluster, fate: impl Fn(bool) -> Fate + Send + 'static) -> Arc<AtomicUsize> {
     let questions = Arc::new(AtomicUsize::new(0));
     let counted = questions.clone();
@@ -73,7 +73,7 @@ async fn a_read_never_shares_a_question_that_was_asked_before_it_came() {
     let cluster = Cluster::start(3, config()).await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
-    // The leader answers at once, and the answer is long on its way.
+    // The leader answers at once, but the answer is delayed.
     let slow_answer = |reply| if reply { Fate::Delay(Duration::from_millis(80)) } else { Fate::Deliver };
     let questions = fate_of_questions(&cluster, slow_answer);
     let early = cluster.raft(follower).ensure_linearizable(ReadPolicy::Follower);
@@ -128,7 +128,7 @@ async fn reads_that_wait_for_a_silent_leader_ask_the_next_one() {
     let old = cluster.leader().await;
     let rest = cluster.others(old);
     cluster.raft(old).client_write("x".into()).await.unwrap();
-    // Questions to the old leader vanish; it is heard of no less.
+    // Read requests to the old leader are lost, but its heartbeats still arrive.
     cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
         MessageKind::ReadIndex if message.to == old => Fate::Drop,
         _ => Fate::Deliver,

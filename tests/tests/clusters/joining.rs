@@ -1,4 +1,4 @@
-//! Stories of nodes that join a cluster, over real cores in memory, on virtual time.
+//! Tests of nodes that join a cluster, over real cores in memory, on virtual time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -112,7 +112,8 @@ async fn a_node_that_joins_as_a_learner_stays_one() {
     assert!(!cluster.raft(4).metrics().borrow().membership.membership.is_voter(&4));
 }
 
-/// A member that has not heard that the asker leads no more, for some answers; and the asker at its own address.
+/// A member that still names the joining node as the leader in its first answers, and the joining node at its own
+/// address.
 struct Outdated {
     answers: Mutex<u32>,
 }

@@ -1,4 +1,4 @@
-//! Stories of leadership hooks: what an application is told, in which order, and how it ends.
+//! Tests of leadership hooks: what an application is told, in which order, and how it ends.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 

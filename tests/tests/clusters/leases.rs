@@ -1,4 +1,4 @@
-//! Stories of lease reads, and of what is done by request, over whole clusters on virtual time.
+//! Tests of lease reads, and of what is done by request, over whole clusters on virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ fn config() -> Config {
     Config { lease_reads: true, ..Config::default() }
 }
 
-/// A cluster whose leader has been heard of and has committed something.
+/// A cluster whose leader is known and has committed an entry.
 async fn cluster(config: Config) -> (Cluster, u64) {
     let cluster = Cluster::start(3, config).await;
     let leader = cluster.leader().await;

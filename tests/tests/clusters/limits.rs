@@ -1,4 +1,4 @@
-//! The page on limits: it names those that there are, with the defaults in force.
+//! Checks that the page on limits lists all limits with their current defaults.
 
 use openraft_core::Config;
 

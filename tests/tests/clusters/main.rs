@@ -1,5 +1,5 @@
-//! Stories over clusters of real cores in memory, on virtual time, and the page that states what bounds them. One program
-//! holds them all: each of its own would compile the whole library once more.
+//! Tests of clusters of real cores in memory, on virtual time, and of the page on limits. They are one program, because
+//! each further program would compile the library again.
 
 mod basics;
 mod bounds;

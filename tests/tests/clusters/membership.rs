@@ -1,4 +1,4 @@
-//! Stories of membership change over clusters of real cores in memory, on virtual time.
+//! Tests of membership change over clusters of real cores in memory, on virtual time.
 
 #![allow(clippy::disallowed_methods)] // Callers of the stories, not tasks of a node.
 
@@ -56,7 +56,7 @@ async fn a_new_node_is_caught_up_and_becomes_a_voter_by_itself() {
     assert_eq!(cluster.raft(4).metrics().borrow().state, ServerState::Follower);
 }
 
-/// So that a simulation repeats itself: who is woken first must not be left to chance.
+/// Callers must be woken in a fixed order, so that simulations are reproducible.
 #[tokio::test(start_paused = true)]
 async fn changes_that_wait_for_a_new_leader_to_be_ready_go_on_in_the_order_in_which_they_came() {
     let cluster = Cluster::start(3, config()).await;
@@ -120,7 +120,7 @@ async fn all_voters_are_replaced_in_one_change_while_clients_write() {
         for i in 0..200 {
             match cluster.raft(old).client_write(format!("w{i}")).await {
                 Ok(_) => acknowledged.push(format!("w{i}")),
-                // Proposed behind its own removal: whoever leads next may have it or not.
+                // It was proposed after the leader's own removal, so the next leader may or may not have it.
                 Err(WriteError::OutcomeUnknown { .. }) => {}
                 Err(error) => {
                     assert!(matches!(error, WriteError::NotLeader(_)), "{error}");

@@ -1,4 +1,4 @@
-//! Stories of groups with nothing to do: they have no task, and anything wakes them.
+//! Tests of groups with nothing to do: they have no task, and anything wakes them.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 

@@ -1,4 +1,4 @@
-//! Stories of state hashes: nodes whose state machines are not deterministic find out.
+//! Tests of state hashes: nodes whose state machines are not deterministic find out.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 

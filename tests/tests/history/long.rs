@@ -25,13 +25,13 @@ struct Effect {
     operation: usize,
 }
 
-/// Clients that each do one thing after another on registers which are as they should be.
+/// Simulates clients that each run one operation at a time on correct registers.
 fn history(seed: u64, manner: &Manner) -> Vec<Operation> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut free: Vec<u64> = (0..manner.clients).collect();
     let mut operations: Vec<Operation> = Vec::new();
     let mut effects: Vec<Effect> = Vec::new();
-    // Calls are drawn first; what each returns is found out in the order in which they take effect.
+    // The calls are generated first. Their results are computed in the order in which they take effect.
     for index in 0..manner.operations {
         let (place, _) = free.iter().enumerate().min_by_key(|(_, at)| **at).expect("clients");
         let called = free[place] + rng.random_range(1..50);

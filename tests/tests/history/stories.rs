@@ -195,7 +195,7 @@ fn a_chain_of_cas_is_followed_past_writes_that_nobody_saw() {
     ]);
 }
 
-/// Of a history with much in it, only what contradicts itself is shown.
+/// The report for a long history shows only the conflicting operations.
 #[test]
 fn a_counter_example_is_as_small_as_it_can_be() {
     let mut operations: Vec<Operation> =

@@ -1,4 +1,4 @@
-//! Random small histories, compared with a slow obvious twin.
+//! Small random histories, compared with a brute-force checker.
 
 use openraft_tests::history::{Op, Operation, Outcome, Violation, check};
 use rand::rngs::SmallRng;
@@ -31,7 +31,7 @@ fn has_an_order(left: &[&Operation], register: Option<&str>) -> bool {
     })
 }
 
-/// What the register holds after an operation took effect; `None`: it does not return then what it returned.
+/// The register's value after an operation. `None` if the operation would have returned another result.
 fn after<'a>(operation: &'a Operation, register: Option<&'a str>) -> Option<Option<&'a str>> {
     let finds = |value: &Option<String>| register == value.as_deref();
     match (operation.op, operation.outcome) {
@@ -135,7 +135,7 @@ fn with_deletes_and_unknown_outcomes_it_says_what_trying_all_orders_says() {
     compare(&Manner { same_values: false, deletes: 5, unknown: 8 }, 0..10_000);
 }
 
-/// Histories should have unique values; what has not is judged all the same.
+/// Values in a history should be unique, but the checker also handles repeated ones.
 #[test]
 fn of_values_that_are_not_unique_it_says_what_trying_all_orders_says() {
     compare(&Manner { same_values: true, deletes: 2, unknown: 5 }, 0..10_000);

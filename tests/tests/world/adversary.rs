@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 /// More messages than these are not under way at once; what comes on top is lost.
 const UNDER_WAY_MAX: usize = 400;
 
-/// So many nodes are in no cluster when it is formed.
+/// The number of nodes that are not members at the beginning.
 const SPARE_NODES: u64 = 2;
 
 /// The steps of one run.

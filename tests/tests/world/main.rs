@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 /// How long one walk is.
 const STEPS: usize = 1_500;
 
-/// More than this is not under way at once; what comes on top is lost.
+/// The most messages under way at once. Further ones are dropped.
 const UNDER_WAY_MAX: usize = 60;
 
 fn settings(seed: u64) -> Settings {
@@ -28,7 +28,7 @@ fn settings(seed: u64) -> Settings {
     settings
 }
 
-/// Any step, most often one that brings something forward.
+/// A random step. Steps that make progress are the most likely.
 fn any_step(world: &World, rng: &mut SmallRng, number: usize) -> Step {
     let ids: Vec<u64> = world.nodes().keys().copied().collect();
     let id = ids[rng.random_range(0..ids.len())];
@@ -227,7 +227,7 @@ fn several_nodes_that_return_with_different_votes_cost_no_more_than_a_leader_eac
     }
 }
 
-/// What a search prints is what a script takes.
+/// The output of a search is a valid script.
 #[test]
 fn a_step_is_told_in_the_words_of_a_script() {
     let mut world = World::formed(&[1, 2, 3], Settings::default());

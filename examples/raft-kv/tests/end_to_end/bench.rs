@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, PROGRAM, assert_refused, eventually, run, signal, stdout_of};
 
-/// A run that ends with the test, if not before.
+/// A running load generator. It is killed when the test ends.
 struct Running(Child);
 
 impl Running {
-    /// Begins one of ten minutes on `cluster`, which writes to `history`.
+    /// Starts a run of ten minutes on `cluster`, which writes to `history`.
     fn begin(cluster: &Cluster, history: &Path, arguments: &[&str]) -> Self {
         let child = Command::new(PROGRAM)
             .args(["bench", "--endpoints", &cluster.endpoints(), "--seconds", "600", "--json", "--history"])
@@ -97,7 +97,7 @@ fn a_run_prints_one_object_and_its_history_tells_the_same_story() {
         let before = last.insert(line["client"].as_u64().unwrap(), returned.unwrap_or(called));
         assert!(before.is_none_or(|before| before <= called), "{line}");
     }
-    // What the cluster holds in the end is a value of the history, whole.
+    // The final value in the cluster is a complete value from the history.
     let key =
         lines.iter().find(|line| line["op"] == "put" && line["outcome"] == "ok").unwrap()["key"].clone();
     let found = cluster.http(1, "GET", &format!("/v1/kv/{}", key.as_str().unwrap()), b"");
@@ -127,7 +127,7 @@ fn what_was_sent_and_not_answered_is_unknown_and_what_was_not_sent_is_an_error()
     let bench =
         Running::begin(&cluster, &history, &["--mix", "put=100", "--clients", "4", "--timeout-ms", "500"]);
     eventually("some writes", || (count(&read_whole_lines(&history), "ok") > 20).then_some(()));
-    // Nobody answers a connection to a paused process; later, nobody takes one.
+    // A paused process answers no requests, and later accepts no connections.
     (1..=3).for_each(|id| signal(cluster.pid(id), "STOP"));
     eventually("writes of unknown outcome", || {
         (count(&read_whole_lines(&history), "unknown") >= 4).then_some(())
@@ -143,7 +143,7 @@ fn what_was_sent_and_not_answered_is_unknown_and_what_was_not_sent_is_an_error()
     }
 }
 
-/// What a process that still writes the file has finished.
+/// The complete lines of a file that a process still writes.
 fn read_whole_lines(path: &Path) -> Vec<Value> {
     let mut text = String::new();
     std::fs::File::open(path).unwrap().read_to_string(&mut text).unwrap();

@@ -54,7 +54,7 @@ fn of_many_who_count_at_once_each_counts_once() {
     assert_eq!(stdout_of(&cluster.client("get", &["count"])), format!("{}\n", clients * rounds));
 }
 
-/// Adds one to the key "count" by way of node `id`, as often as it takes.
+/// Adds one to the key "count" through node `id`, and retries until it succeeds.
 fn count(cluster: &Cluster, id: usize) {
     loop {
         let found = stdout_of(&cluster.client_of(cluster.address(id), "get", &["--with-version", "count"]));

@@ -1,4 +1,4 @@
-//! SIGKILL in the middle of things: nothing acknowledged is ever missing.
+//! Nodes get SIGKILL while they work. No acknowledged write may be lost.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -51,7 +51,7 @@ fn a_learner_that_was_killed_while_it_joined_continues_and_votes_only_when_it_is
     });
     becomes(&cluster, &cluster.endpoints(), 4, "voter");
 
-    // Removed, it runs on and can be added again as it is.
+    // A removed node keeps running, and can be added again with its data.
     assert!(stdout_of(&cluster.client("member remove", &["4"])).starts_with("ok, node 4 is removed"));
     assert_eq!(stdout_of(&cluster.client("member remove", &["4"])), "ok, node 4 is no member\n");
     let output = cluster.client("member promote", &["4"]);
@@ -66,7 +66,7 @@ fn whoever_may_not_join_is_told_why_and_ends() {
     let (mut cluster, started) = Cluster::start(&[]);
     cluster.join_by(4, 1, &["--name", "other"]);
     assert_refused(&cluster.serve_to_its_end(4), 1, &["the cluster \"raft-kv\", not \"other\""]);
-    // Another directory with the id of a member. Had that one led, the others would send the new one on to itself.
+    // A second directory with the id of a member. If that member led, the others would redirect the new node to itself.
     let wiped = started.leader % 3 + 1;
     cluster.kill(wiped);
     std::fs::remove_dir_all(cluster.data(wiped)).unwrap();

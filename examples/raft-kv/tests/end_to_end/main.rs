@@ -10,7 +10,7 @@
 //! - `crashes`: SIGKILL in the middle; `wiped`: directories that were lost.
 //! - `forming`, `refusals`, `quorum`: what is said when something is missing or wrong.
 
-// Real processes on real clocks; the rules that these lints guard are for what is simulated.
+// These tests use real processes and clocks. The lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod addresses;

@@ -39,7 +39,7 @@ impl Writer {
                 Ok(answer) if answer.status == 200 => {
                     lock(&self.acknowledged).push((number, Instant::now()));
                 }
-                // Of unknown outcome, or not done: the next one has another key.
+                // The write failed or its outcome is unknown. The next one uses another key.
                 _ => {
                     let mut addresses = lock(&self.addresses);
                     if addresses[0] == address {
@@ -129,12 +129,12 @@ fn a_cluster_is_moved_to_other_nodes_while_a_client_writes_and_nothing_acknowled
                     let id = victim.to_string();
                     cluster_ref.client_of(remaining, "member remove", &[&id])
                 });
-                // About when the order arrives; what follows must be right whether it comes before or after.
+                // At about the time when the request arrives. The checks below must hold in either order.
                 thread::sleep(Duration::from_millis(20));
                 signal(cluster_ref.pid(leading), "KILL");
                 removal.join().unwrap()
             });
-            // Done, or not known to be: asked again, it is done.
+            // The outcome may be unknown, but a repeated request must succeed.
             assert!(matches!(removed.status.code(), Some(0 | 1 | 3)), "{removed:?}");
             cluster.reap(leading);
             eventually("the removal to be finished", || {
@@ -146,7 +146,7 @@ fn a_cluster_is_moved_to_other_nodes_while_a_client_writes_and_nothing_acknowled
         });
         let members: Vec<usize> = rest[1..].to_vec();
         writer.ask(addresses(&cluster, &members));
-        // However quickly it was moved so far: what comes now must find enough that could be lost.
+        // Wait for enough writes, so that the next step has data that it could lose.
         eventually("a hundred writes", || (lock(&writer.acknowledged).len() > 100).then_some(()));
         writer.step("every node is restarted from its snapshot, one after the other", || {
             for id in &members {

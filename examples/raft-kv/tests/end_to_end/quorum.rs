@@ -1,4 +1,5 @@
-//! A cluster without a quorum: what was not proposed and what is unknown are told apart, in words and in exit codes.
+//! A cluster without a quorum. Messages and exit codes distinguish a write that was not proposed from one with an
+//! unknown outcome.
 
 use crate::harness::{Cluster, assert_refused, eventually, stdout_of};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
-/// How long anything may take that should take a moment: much longer than it does, because tests share the machine.
+/// The time limit for any step. It is generous, because tests share the machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes from 1 to 4, of which the first ones form the cluster and the others may join.
@@ -61,7 +61,7 @@ impl Cluster {
         static NEXT: AtomicU8 = AtomicU8::new(2);
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let host = Ipv4Addr::new(127, 1 + high % 250, low, NEXT.fetch_add(1, Ordering::Relaxed));
-        // All are held until all are chosen: a port given back may be given out again at once.
+        // Keep all ports bound until all are chosen, because the system may reuse a released port at once.
         let held: Vec<_> = (0..4).map(|_| hold_port(host, 0).unwrap()).collect();
         let peers = held.iter().map(|socket| socket.local_addr().unwrap().port());
         Self {
@@ -109,7 +109,7 @@ impl Cluster {
         self.dir.path().join(format!("node-{id}.log"))
     }
 
-    /// What the node has said so far, in all its lives.
+    /// The node's output so far, including that from before restarts.
     pub(crate) fn log(&self, id: usize) -> String {
         std::fs::read_to_string(self.log_file(id)).unwrap_or_default()
     }
@@ -212,7 +212,7 @@ impl Drop for Cluster {
     }
 }
 
-/// What `look` finds, as soon as it finds something, within [`PATIENCE`].
+/// Polls `look` until it returns a value, for at most [`PATIENCE`].
 pub(crate) fn eventually<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let end = Instant::now() + PATIENCE;
     loop {

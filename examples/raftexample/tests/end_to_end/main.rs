@@ -30,7 +30,7 @@ fn a_put_is_acknowledged_once_it_is_committed_and_then_every_node_reads_it() {
     cluster.kill(3);
     let answer = cluster.request(1, "PUT", "/key", "by one of three").expect("an answer");
     assert!(matches!(answer.status, 503 | 504), "{} {}", answer.status, answer.body);
-    // What is stale needs nobody else, and shows nothing that was not committed.
+    // A stale read needs no other node, and returns only committed data.
     let stale = cluster.request(1, "GET", "/key?consistency=stale", "").expect("an answer");
     assert_eq!((stale.status, stale.body.as_str()), (200, "from 3"));
     assert_eq!(cluster.status(1, "GET", "/key", ""), 503);
@@ -65,7 +65,7 @@ fn what_was_acknowledged_is_there_after_stops_before_and_during_replay() {
         assert_eq!(cluster.status(1, "PUT", &format!("/{i}"), &i.to_string()), 204);
     }
     cluster.stop(1);
-    // At once, and ever later into the start: before the log is opened, while it is replayed, after that.
+    // Kill it later each time: before the log is opened, while it is replayed, and after that.
     for pause_ms in [0, 5, 10, 20, 40, 80, 160] {
         cluster.start_node(1);
         std::thread::sleep(Duration::from_millis(pause_ms));
@@ -148,7 +148,7 @@ fn a_new_node_catches_up_from_a_snapshot_where_the_log_no_longer_reaches_back() 
     }
     let built = eventually(|| (cluster.log(1).matches("snapshot built").count() >= 3).then_some(()));
     assert!(built.is_some(), "{}", cluster.log(1));
-    // What was purged on disk may still be in memory, and is sent from there; it is not after a restart.
+    // Purged entries may still be in memory and be sent from there. A restart drops them.
     cluster.stop(1);
     cluster.start_node(1);
     cluster.put_until_done(1, "/key", "after the restart");

@@ -1,4 +1,4 @@
-//! Directories that are another's, no store, or cannot be used.
+//! Directories that belong to another node, hold no store, or cannot be used.
 
 use openraft_node::Node;
 

@@ -1,4 +1,4 @@
-//! Clusters that do not form: who is missed, where it was looked for, and what is wrong there.
+//! Clusters that do not form. The error names the missing node, its address, and the problem there.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

@@ -1,5 +1,5 @@
-//! Holding it wrong: the mistakes that a newcomer is likely to make, and the words with cause and remedy that each of them
-//! meets. What is shown here is what `docs/troubleshooting.md` lists; `table` keeps the two together.
+//! Mistakes that a new user is likely to make. Each must give an error message with cause and remedy. `table` checks
+//! that `docs/troubleshooting.md` lists the same messages.
 
 mod clients;
 mod directories;

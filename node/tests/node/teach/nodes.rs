@@ -1,4 +1,4 @@
-//! Nodes to hold wrongly, and how their words are looked at.
+//! Helpers that start misconfigured nodes and check their error messages.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ pub(crate) type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
 /// Longer than anything here takes.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Node `id` in a directory of its own below `dir`, which gives up soon on what cannot be.
+/// Node `id` in its own directory below `dir`, with short timeouts.
 pub(crate) fn node<A: App>(dir: &Path, id: u64) -> Builder<A> {
     Node::builder(id, dir.join(format!("node-{id}"))).config(|config| {
         config.write_timeout_ms = 2_000;
@@ -35,7 +35,7 @@ pub(crate) async fn cluster<A: App>(dir: &Path, count: u64) -> (Vec<(u64, String
     (list, nodes)
 }
 
-/// Has `node` lead, in a cluster of two with `other`.
+/// Makes `node` the leader of a cluster of two with `other`.
 pub(crate) async fn lead<A: App, B: App>(node: &Node<A>, other: &Node<B>) {
     let (id, metrics) = (node.raft().metrics().borrow().id, other.raft().metrics());
     let leads = async {
@@ -48,12 +48,12 @@ pub(crate) async fn lead<A: App, B: App>(node: &Node<A>, other: &Node<B>) {
     soon(leads).await;
 }
 
-/// What comes, within a time that only a defect needs.
+/// Waits for the result, with a time limit that only a failing test reaches.
 pub(crate) async fn soon<T>(coming: impl Future<Output = T>) -> T {
     tokio::time::timeout(LONG, coming).await.expect("it takes too long")
 }
 
-/// The words with which a node does not start, which must be those of a `row` of the table.
+/// The error with which a node refuses to start. It must match this `row` of the table.
 pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
     let words = match soon(builder.start()).await {
         Ok(_) => panic!("it started, though it should say: {row}"),
@@ -63,8 +63,8 @@ pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
     words
 }
 
-/// Writes to a node until it says why it cannot in the words of a `row` of the table: what stands in the way shows only
-/// once the others have been asked.
+/// Writes to a node until its error matches this `row` of the table. The node knows the cause only after it has
+/// contacted the others.
 pub(crate) async fn why_not_written<A: App>(
     node: &Node<A>,
     command: impl Fn() -> A::Command,

@@ -1,4 +1,4 @@
-//! What goes wrong on nodes that were well: peers that went, commands and applications that cannot be borne.
+//! Failures of running nodes: lost peers, unacceptable commands, and failing applications.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -119,7 +119,7 @@ fn outside_of_tokio_a_node_does_not_start() {
     explained(&error.to_string(), "a node must be started within a tokio runtime");
 }
 
-/// With which words a runtime that lacks something panics.
+/// The panic message on a runtime that lacks a feature.
 fn panic_in(runtime: &mut tokio::runtime::Builder) -> String {
     let (_dir, builder) = any();
     let runtime = runtime.build().unwrap();

@@ -1,4 +1,4 @@
-//! The table of `docs/troubleshooting.md`: what is told here stands there, and what stands there is told here.
+//! Checks that the table in `docs/troubleshooting.md` and these tests have the same messages.
 
 /// The page.
 const PAGE: &str = include_str!("../../../../docs/troubleshooting.md");
@@ -20,7 +20,7 @@ fn rows() -> Vec<&'static str> {
     cells.map(|(message, _)| message).collect()
 }
 
-/// Whether `words` are those of a row, in which `…` stands for whatever differs.
+/// Whether `words` match a row, in which `…` matches any text.
 pub(crate) fn fits(words: &str, row: &str) -> bool {
     let mut rest = words;
     row.split('…').map(str::trim).all(|part| match rest.split_once(part) {
@@ -32,7 +32,7 @@ pub(crate) fn fits(words: &str, row: &str) -> bool {
     })
 }
 
-/// Checks that `words`, which a node said, are those of a `row`, and that the table has that row.
+/// Checks that a node's message matches `row`, and that the table has this row.
 pub(crate) fn explained(words: &str, row: &str) {
     assert!(fits(words, row), "it says {words:?} and not {row:?}");
     assert!(

@@ -194,7 +194,7 @@ async fn a_snapshot_that_would_not_restore_is_not_kept_and_the_log_stays() {
     let loose = alone::<Loose>(dir.path(), &list).await;
     loose.write(LooseCommand::Add(3)).await.unwrap();
     assert!(loose.raft().trigger().snapshot().await.unwrap());
-    // Another one is taken only when the first has come to its end.
+    // The node takes another snapshot only after the first one is finished.
     soon(async {
         while !loose.raft().trigger().snapshot().await.unwrap() {
             tokio::task::yield_now().await;
@@ -253,7 +253,7 @@ async fn an_entry_that_a_followers_program_does_not_know_is_refused_by_it_and_ta
     assert!(words.contains(&format!("node 2 at {} refuses", list[1].1)), "{words}");
     end([follower]).await;
     let follower: Node<Rich> = node(dir.path(), 2).cluster(list).start().await.unwrap();
-    // What may yet take effect does, once a quorum holds it.
+    // The write with the unknown outcome takes effect as soon as a quorum has it.
     let last = leader.raft().metrics().borrow().last_log;
     soon(follower.raft().metrics().wait_for(|m| m.applied >= last)).await.unwrap();
     assert_eq!(follower.read((), Consistency::Stale).await.unwrap(), 4);

@@ -117,7 +117,7 @@ enum Move {
 impl Events {
     fn new(register: &Register) -> Self {
         let steps = register.steps.len();
-        // At one instant, calls come first: what only touches may be in either order.
+        // At the same instant, calls come before returns, so that operations which only touch count as concurrent.
         let calls = register.steps.iter().zip(0u32..).map(|(step, index)| (step.call, false, index));
         let untils = register.steps.iter().zip(0u32..).map(|(step, index)| (step.until, true, index));
         let mut order: Vec<(u64, bool, u32)> = calls.chain(untils).collect();
@@ -215,7 +215,7 @@ impl<'a> Search<'a> {
         self.register.steps[step as usize].effect
     }
 
-    /// Takes what rules 1 and 2 take at once, and finds what may be next then.
+    /// Applies rules 1 and 2, and then finds the candidates for the next operation.
     fn settle(&mut self) {
         self.enabled.clear();
         let tail = self.events.tail();
@@ -326,7 +326,7 @@ impl<'a> Search<'a> {
         stores.into_iter().map(|(_, step)| step).collect()
     }
 
-    /// Rule 5, now that nothing sees any more what the register holds.
+    /// Applies rule 5, because no remaining operation sees the register's value.
     fn commit(&mut self) {
         let Some(frame) = self.frames.iter_mut().rev().find(|frame| frame.place != Place::Bound) else {
             return;
@@ -364,7 +364,7 @@ impl<'a> Search<'a> {
                 continue;
             };
             if went_back {
-                // What may be next is as it was when the frame was made.
+                // The candidates are the same as when the frame was created.
                 self.settle();
             }
             self.make(tried);
@@ -417,8 +417,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A number drawn for this member of this family. Sets are compared by the sum of their members' numbers: that two of the
-/// states of one search have the same is less likely than a fault of the machine.
+/// A pseudo-random number for this member of this family. Sets are compared by the sum of their members' numbers. A
+/// collision within one search is less likely than a hardware fault.
 fn digest(family: u64, member: usize) -> u128 {
     let half = |seed: u64| {
         let mut mixed = (family ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (member as u64);

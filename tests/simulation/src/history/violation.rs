@@ -20,8 +20,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// That of operations on `key` that are `known` to have no order, or that perhaps have one, because of something near
-    /// the instant `at`. `None`: they perhaps have one, and none was found that has not.
+    /// Finds a violation near the instant `at` among the operations on `key`. `known` says that they certainly have no
+    /// valid order. Returns `None` if this is not known and no violation was found.
     pub(super) fn find(key: &str, operations: &[&Operation], at: u64, known: bool) -> Option<Self> {
         let Part { operations: few, anything_before } = shrink(operations, at, known)?;
         let few = few.into_iter().cloned().collect();

@@ -208,7 +208,7 @@ impl Observer {
 }
 
 impl Inner {
-    /// Looks at every node that has anything new to say.
+    /// Checks every node whose state has changed.
     fn look(&mut self) {
         for (replica, watched) in &mut self.nodes {
             let Some((seen, ended)) = (watched.look)() else { continue };

@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 
 use super::{PROGRAM, Response, eventually, request, run, run_with};
 
-/// A cluster; its processes end and its directory goes with it.
+/// A cluster. Dropping it ends its processes and removes its directory.
 pub(crate) struct Cluster {
     dir: TempDir,
     addresses: Vec<String>,
@@ -52,7 +52,7 @@ const NODES: usize = 5;
 /// A free address for every node. Every cluster has a loopback address of its own where the system has more than one, so that no
 /// outgoing connection can take the port of a node that is down for a moment.
 fn free_addresses(host: Ipv4Addr) -> Vec<String> {
-    // All are held until all are chosen: a port given back may be given out again at once.
+    // Keep all ports bound until all are chosen, because the system may reuse a released port at once.
     let hold = || hold_port(host, 0).or_else(|_| hold_port(Ipv4Addr::LOCALHOST, 0));
     let held: Vec<TcpSocket> = (0..NODES).map(|_| hold().unwrap()).collect();
     held.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect()
@@ -213,7 +213,7 @@ impl Cluster {
         assert!(!child.wait().unwrap().success());
     }
 
-    /// SIGTERM; the node must then end by itself and in order.
+    /// Sends SIGTERM, and checks that the node shuts down cleanly.
     pub(crate) fn stop(&mut self, id: usize) {
         self.stop_by(id, "TERM");
     }

@@ -15,10 +15,10 @@ pub(crate) use http::{Response, request, request_with};
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_raft-kv");
 
-/// How long anything may take that should take a moment: much longer than it does, because tests share the machine.
+/// The time limit for any step. It is generous, because tests share the machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What `look` finds, as soon as it finds something.
+/// Polls `look` until it returns a value.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -41,7 +41,7 @@ pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Output {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
-    // Beside the reading of its output, so that neither waits for the other. It may end without reading all.
+    // Write the input while the output is read, so that neither blocks the other. The program need not read all input.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
