@@ -32,6 +32,8 @@ const WITHIN: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// How long a connection may take.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// A write is repeated only if this time is left, or a quarter of the time limit if that is less.
+const SHORTEST_RETRY: Duration = Duration::from_secs(1);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -264,7 +266,9 @@ impl<A: App> Client<A> {
                 }
                 Err(error) => return Err(error),
             };
-            if !pause_before_retry(end).await {
+            // If the write has certainly had no effect so far, a retry that times out would make its outcome unknown.
+            let needed = if unknown.is_none() { SHORTEST_RETRY.min(self.within / 4) } else { Duration::ZERO };
+            if !pause_before_retry(end - needed).await {
                 return Err(WriteError::NotWritten { reason });
             }
         }

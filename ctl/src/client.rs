@@ -22,6 +22,9 @@ use crate::wire::{ErrorBody, ErrorCode, NO_FORWARD_HEADER, STATUS_PATH};
 /// because the node's own answer says more.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// A write is repeated only if this time is left, or a quarter of the time limit if that is less.
+const SHORTEST_RETRY: Duration = Duration::from_secs(1);
+
 /// How long a node may take to name the leader. So a node that hangs does not delay the client for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -181,8 +184,9 @@ impl Client {
                 Whom::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
             };
             let left = end.saturating_duration_since(Instant::now());
-            // Nothing was sent, so nothing was done.
-            if left.is_zero() {
+            // So far, the write has certainly had no effect. A retry that times out would make its outcome unknown.
+            let retries_write = attempts > 0 && unknown.is_none() && call.method != Method::GET;
+            if left.is_zero() || (retries_write && left < SHORTEST_RETRY.min(self.timeout / 4)) {
                 return Err(self.out_of_time(unknown, last));
             }
             let result = self.http.call(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;
@@ -210,6 +214,7 @@ impl Client {
                     // The client goes to the first leader that is named at once. Later it pauses, because two nodes might
                     // name each other.
                     if attempts == 1 {
+                        last = reason;
                         continue;
                     }
                     reason
@@ -336,6 +341,21 @@ mod tests {
         let client = Client::new(endpoints, Duration::from_secs(2));
         let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
         assert!(error.to_string().contains("node 2 is away"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_write_is_not_repeated_when_too_little_time_is_left_for_the_answer() {
+        use openraft_node::axum::{Router, routing::put, serve};
+
+        let refuses_late = || async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            (StatusCode::SERVICE_UNAVAILABLE, r#"{"code": "not_ready", "message": "no leader"}"#)
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(vec![listener.local_addr().unwrap().to_string()], Duration::from_secs(4));
+        tokio::spawn(serve(listener, Router::new().route("/key", put(refuses_late))).into_future());
+        let error = client.call(&Call::new(Method::PUT, "/key"), Repeat::Freely).await.unwrap_err();
+        assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
     }
 
     #[tokio::test]

@@ -90,6 +90,24 @@ async fn a_client_says_why_it_has_no_answer() {
 }
 
 #[tokio::test]
+async fn a_write_is_not_repeated_when_too_little_time_is_left_for_the_answer() {
+    let refuses_late = |uri: axum::http::Uri| async move {
+        let refusal = if uri.path().ends_with("/session") {
+            r#"{"code": "no_sessions", "message": "an old cluster"}"#
+        } else {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            r#"{"code": "not_proposed", "message": "no leader"}"#
+        };
+        (axum::http::StatusCode::SERVICE_UNAVAILABLE, refusal)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::<Words>::connect([listener.local_addr().unwrap().to_string()]);
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(refuses_late)).into_future());
+    let error = client.within(Duration::from_secs(4)).write("word".to_owned()).await.unwrap_err();
+    assert!(matches!(error, WriteError::NotWritten { .. }), "{error}");
+}
+
+#[tokio::test]
 async fn without_a_session_a_write_that_a_proxy_could_not_finish_is_not_sent_again() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
