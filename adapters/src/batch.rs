@@ -133,17 +133,21 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
 
     /// The encoded entries at these positions, one after the other.
     pub(crate) fn encoded(&self, positions: Range<usize>) -> Bytes {
-        let encoded = self.encoded.get_or_init(|| {
-            let mut out = Vec::with_capacity(self.weight as usize);
-            let mut offsets = Vec::with_capacity(self.entries.len() + 1);
-            offsets.push(0);
-            for entry in &self.entries {
-                out = codec::encode_entry(entry, out);
-                offsets.push(out.len());
-            }
-            EncodedBatch { bytes: Bytes::from(out), offsets }
-        });
+        let encoded = self.encode();
         encoded.bytes.slice(encoded.offsets[positions.start]..encoded.offsets[positions.end])
+    }
+
+    /// Like [`encoded`](Self::encoded), but borrowed.
+    pub(crate) fn encoded_slice(&self, positions: Range<usize>) -> &[u8] {
+        let encoded = self.encode();
+        &encoded.bytes[encoded.offsets[positions.start]..encoded.offsets[positions.end]]
+    }
+
+    fn encode(&self) -> &EncodedBatch {
+        self.encoded.get_or_init(|| {
+            let (bytes, offsets) = codec::encode_entries(&self.entries, self.weight as usize);
+            EncodedBatch { bytes: bytes.into(), offsets }
+        })
     }
 
     /// The first run of the entries at these positions, which the engine reads at once.

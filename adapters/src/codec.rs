@@ -83,15 +83,34 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     }
 }
 
-/// Appends one entry to `out`.
-pub(crate) fn encode_entry<C: RaftTypeConfig>(entry: &Entry<C>, mut out: Vec<u8>) -> Vec<u8> {
-    let start = out.len();
-    out.extend_from_slice(&[0; 4]);
-    let mut out =
-        postcard::to_extend(entry, out).expect("writing to memory does not fail for a type that serialises");
-    let length = u32::try_from(out.len() - start - 4).expect("an entry is smaller than 4 GiB");
-    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
-    out
+/// The encoded entries, the offset at which each begins, and the offset at which the last one ends. This is fastest if they
+/// take at most `expected` bytes.
+pub(crate) fn encode_entries<C: RaftTypeConfig>(
+    entries: &[Entry<C>],
+    expected: usize,
+) -> (Vec<u8>, Vec<usize>) {
+    // postcard writes a `Vec<u8>` byte by byte. That is faster into a slice than into a buffer that may grow.
+    let (mut out, mut end) = (vec![0; expected], 0);
+    let mut offsets = Vec::with_capacity(entries.len() + 1);
+    offsets.push(0);
+    for entry in entries {
+        let body = end + 4;
+        let length = match postcard::to_slice(entry, out.get_mut(body..).unwrap_or_default()) {
+            Ok(written) => written.len(),
+            // There is no room left. Any other error comes again.
+            Err(_) => {
+                out.resize(body, 0);
+                out.append(&mut encode_value(entry));
+                out.len() - body
+            }
+        };
+        let stated = u32::try_from(length).expect("an entry is smaller than 4 GiB");
+        out[end..body].copy_from_slice(&stated.to_le_bytes());
+        end = body + length;
+        offsets.push(end);
+    }
+    out.truncate(end);
+    (out, offsets)
 }
 
 /// All entries in `bytes`, the offset at which each begins, and the offset at which the last one ends.

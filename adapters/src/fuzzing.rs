@@ -130,7 +130,7 @@ fn entries(input: &[u8]) -> Result<Vec<u8>, String> {
     assert_eq!(end - first, run.len() as u64, "indexes without a gap");
     assert_eq!(run.slice(first..end).weight(), run.weight());
     assert_eq!(heads, run.len(), "whoever decodes an entry can decode its head");
-    let again = batch.entries().iter().fold(Vec::new(), |out, entry| codec::encode_entry(entry, out));
+    let again = codec::encode_entries(batch.entries(), 0).0;
     for (head, entry) in codec::entry_heads::<Types>(&again).zip(batch.entries()) {
         let head = head.expect("it was encoded just now");
         assert_eq!(
@@ -158,6 +158,6 @@ fn entries_seeds() -> Vec<Vec<u8>> {
         of(0, vec![membership]),
         of(17, vec![proposal("a", 0, None), EntryPayload::Blank, proposal("", 300, Some(u64::MAX))]),
         of(u64::MAX - 2, vec![EntryPayload::Blank, proposal("near the last index", 2, Some(0))]),
-        codec::encode_entry(&session, Vec::new()),
+        codec::encode_entries(&[session], 0).0,
     ]
 }

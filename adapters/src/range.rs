@@ -216,6 +216,11 @@ impl<C: RaftTypeConfig> EntryRange<C> {
     pub fn encoded(&self) -> Vec<Bytes> {
         self.parts.iter().map(|part| part.batch.encoded(part.range())).collect()
     }
+
+    /// The same bytes as [`encoded`](Self::encoded), borrowed. This is cheaper for a store that copies them at once.
+    pub fn encoded_slices(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().map(|part| part.batch.encoded_slice(part.range()))
+    }
 }
 
 /// The runs of all parts.
@@ -344,6 +349,17 @@ mod tests {
         assert_eq!(indexes(&back), [8, 9]);
         assert_eq!(back.encoded()[0].as_ptr(), part.as_ptr());
         assert!(matches!(&back.iter().next().unwrap().payload, EntryPayload::Normal(d) if d == "second"));
+    }
+
+    #[test]
+    fn the_encoding_does_not_depend_on_the_expected_length() {
+        let run = batch(7, &["first", "", "third"]);
+        let (entries, whole) = (run.parts[0].batch.entries(), run.encoded().remove(0));
+        let (_, offsets) = crate::codec::decode_entries::<T>(&whole).unwrap();
+        for expected in 0..=whole.len() + 1 {
+            assert_eq!(crate::codec::encode_entries(entries, expected), (whole.to_vec(), offsets.clone()));
+        }
+        assert!(run.slice(8..9).encoded_slices().eq([&whole[offsets[1]..offsets[2]]]));
     }
 
     #[test]
