@@ -3,13 +3,12 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use openraft_adapters::codec::encode_value;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
 
 use crate::damaged::Damaged;
+use crate::draft::{Draft, Small, encode_to};
 use crate::extents::{Extents, Written};
-use crate::journal::Draft;
 use crate::record::Kind;
 use crate::state::GroupState;
 use crate::{locked, outline};
@@ -63,30 +62,29 @@ impl<C: RaftTypeConfig> Work<C> {
     }
 
     /// The record of this write to the log of `group`, or `None` if there is nothing to write.
-    pub(crate) fn draft(&self, group: u64) -> Option<Draft<bytes::Bytes>> {
-        let small = |kind, first, body: Vec<u8>| {
-            let body = if body.is_empty() { Vec::new() } else { vec![body.into()] };
-            Some(Draft { kind, group, first, count: 0, body, known: None })
-        };
+    pub(crate) fn draft(&self, group: u64) -> Option<Draft<&[u8]>> {
+        let small = |kind, first, body| Some(Draft::repeated(kind, group, first, 0, body));
         match self {
-            Work::Vote(vote) => small(Kind::Vote, 0, encode_value(vote)),
-            Work::Truncate(since) => small(Kind::Truncate, *since, Vec::new()),
-            Work::Purge(upto) => small(Kind::Purge, upto.index, encode_value(upto)),
-            Work::Committed(committed) => small(Kind::Committed, committed.index, encode_value(committed)),
-            Work::ForgetLostVotes => small(Kind::Lost, 0, Vec::new()),
-            Work::Remove => small(Kind::Remove, 0, Vec::new()),
+            Work::Vote(vote) => small(Kind::Vote, 0, encode_to(Small::new(), vote)),
+            Work::Truncate(since) => small(Kind::Truncate, *since, Small::new()),
+            Work::Purge(upto) => small(Kind::Purge, upto.index, encode_to(Small::new(), upto)),
+            Work::Committed(committed) => {
+                small(Kind::Committed, committed.index, encode_to(Small::new(), committed))
+            }
+            Work::ForgetLostVotes => small(Kind::Lost, 0, Small::new()),
+            Work::Remove => small(Kind::Remove, 0, Small::new()),
             Work::Append(entries) | Work::Repair(entries) => {
-                let (kind, known) = match self {
+                let (kind, repeated) = match self {
                     Work::Append(_) => (Kind::Entries, outline::runs_of(entries)),
-                    _ => (Kind::Moved, Vec::new()),
+                    _ => (Kind::Moved, Small::new()),
                 };
                 entries.first_index().map(|first| Draft {
                     kind,
                     group,
                     first,
                     count: entries.len() as u32,
-                    body: entries.encoded(),
-                    known: Some(known),
+                    parts: entries.encoded_slices().collect(),
+                    repeated,
                 })
             }
         }

@@ -26,6 +26,7 @@
 mod damaged;
 mod directory;
 mod disk;
+mod draft;
 mod entries;
 mod error;
 mod extents;

@@ -3,23 +3,24 @@
 //! So if a record of the newest segment is damaged, the start still knows every vote, every truncation, and the log ids and
 //! memberships of all entries. Only the proposals in the damaged record are lost, and other nodes have them.
 
-use openraft_adapters::codec::{decode_value, encode_value};
+use openraft_adapters::codec::decode_value;
 use openraft_adapters::engine::RaftEntry;
 use openraft_adapters::{EntryRange, LogIdOf, MembershipOf, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
+use crate::draft::{Draft, Small, encode_to};
 use crate::record::{HEAD, Head, Kind};
 
 /// A record of the round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Item {
+pub(crate) struct Item<B = Vec<u8>> {
     kind: u32,
     len: u32,
     count: u32,
     first: u64,
     group: u64,
     /// The runs of its entries ([`Run`]), or its whole body if it has none.
-    pub(crate) body: Vec<u8>,
+    pub(crate) body: B,
 }
 
 /// Entries of one leader, or one with a membership.
@@ -53,12 +54,40 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for Run<C> {
 /// The most bytes that an item takes besides its body.
 pub(crate) const ITEM: usize = 40;
 
-impl Item {
-    pub(crate) fn new(head: &Head, body: Vec<u8>) -> Self {
+/// The outline of the round that is being put together.
+#[derive(Default)]
+pub(crate) struct Outline {
+    count: u32,
+    /// The items, encoded.
+    items: Vec<u8>,
+}
+
+impl Outline {
+    pub(crate) fn push(&mut self, head: &Head, body: &[u8]) {
         let Head { len, kind, count, first, group } = *head;
-        Self { kind: kind as u32, len, count, first, group, body }
+        // Enough for most rounds, so that the buffer seldom grows.
+        self.items.reserve(512);
+        let item = Item { kind: kind as u32, len, count, first, group, body };
+        self.items = encode_to(std::mem::take(&mut self.items), &item);
+        self.count += 1;
     }
 
+    /// The bytes of all items so far.
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// The last record of the round `ordinal`, unless the round is empty. Its body is a list of [`Item`].
+    pub(crate) fn finish(&mut self, ordinal: u32) -> Option<Draft<Vec<u8>>> {
+        let Self { count, mut items } = std::mem::take(self);
+        (count > 0).then(|| {
+            items.splice(..0, encode_to(Small::new(), &count));
+            Draft::plain(Kind::Outline, 0, ordinal.into(), count, items)
+        })
+    }
+}
+
+impl Item {
     /// The head of the record; `None` if this version does not know its kind.
     pub(crate) fn head(&self) -> Option<Head> {
         let kind = Kind::from_number(self.kind)?;
@@ -76,12 +105,15 @@ impl Item {
 }
 
 /// The runs of these entries, encoded.
-pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Vec<u8> {
+pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Small {
     let run = |run: openraft_adapters::EntryRun<'_, C>| Run::<C> {
         log_id: run.log_id(),
         count: run.count(),
         size: run.size(),
         membership: run.membership().cloned(),
     };
-    encode_value(&entries.runs().map(run).collect::<Vec<_>>())
+    // A list in postcard: its length, then its elements.
+    entries
+        .runs()
+        .fold(encode_to(Small::new(), &entries.runs().count()), |out, one| encode_to(out, &run(one)))
 }

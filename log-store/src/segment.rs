@@ -61,7 +61,8 @@ impl Segment {
             return Err(OpenError::Newer { file: name.to_owned(), found: head.count, known: FORMAT });
         }
         let bytes = (head.first >> 32) * BLOCK as u64;
-        if bytes != file.len() {
+        // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its end.
+        if bytes > file.len() || !whole {
             let what = format!("the file ends there, and had {bytes} bytes");
             return Err(Damage { file: name.to_owned(), at: file.len(), what }.into());
         }

@@ -16,11 +16,11 @@ use openraft_adapters::codec::encode_value;
 use openraft_adapters::{RaftTypeConfig, StorageError};
 
 use crate::disk::SegmentFile;
+use crate::draft::{Draft, Small, encode_to};
 use crate::entries;
 use crate::error::ReadFailure;
 use crate::extents::Extent;
 use crate::group::Group;
-use crate::journal::Draft;
 use crate::locked;
 use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
@@ -76,15 +76,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         let active = self.journal.begin(file);
         let active = active.map_err(|e| StorageError::new("making the next segment of the log", &e))?;
         if lost {
-            let (group, first, count) = (0, 0, 1);
-            active.put::<&[u8]>(&Draft {
-                kind: Kind::Lost,
-                group,
-                first,
-                count,
-                body: Vec::new(),
-                known: None,
-            });
+            active.put::<&[u8]>(&Draft::repeated(Kind::Lost, 0, 0, 1, Small::new()));
         }
         for draft in &known {
             active.put(draft);
@@ -135,15 +127,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         let mut stored = Vec::new();
         for group in locked(&self.shared.groups).values() {
             for (first, points) in locked(&group.index).extents.to_store(&segment) {
-                let draft = Draft {
-                    kind: Kind::Index,
-                    group: group.id,
-                    first,
-                    count: 0,
-                    body: vec![encode_value(&points)],
-                    known: Some(Vec::new()),
-                };
-                // There should be room. If not, they stay in memory.
+                let draft = Draft::plain(Kind::Index, group.id, first, 0, encode_value(&points));
+                // Points that do not fit stay in memory.
                 if active.fits((draft.len_with_outline() + 2 * HEAD) as u64) {
                     stored.push((group.clone(), first, active.put(&draft)));
                 }
@@ -204,8 +189,7 @@ fn copy<C: RaftTypeConfig>(group: &Group<C>, part: &Extent) -> Result<Vec<Draft<
         let (first, mut body) = (next, Vec::new());
         next = entries::read(group.id, &part.place(next), next, part.end, MOVED_BYTES, &mut body)?;
         let count = (next - first) as u32;
-        let known = Some(Vec::new());
-        copied.push(Draft { kind: Kind::Moved, group: group.id, first, count, body: vec![body], known });
+        copied.push(Draft::plain(Kind::Moved, group.id, first, count, body));
     }
     Ok(copied)
 }
@@ -222,8 +206,7 @@ fn group_record<C: RaftTypeConfig>(group: &Group<C>) -> Option<Draft<Vec<u8>>> {
         return None;
     }
     let state = encode_value(&*state);
-    let extents = encode_value(&locked(&group.index).extents.to_record());
     let count = state.len() as u32;
-    let body = vec![state, extents];
-    Some(Draft { kind: Kind::Group, group: group.id, first: 0, count, body, known: None })
+    let body = encode_to(state, &locked(&group.index).extents.to_record());
+    Some(Draft::repeated(Kind::Group, group.id, 0, count, body.into()))
 }

@@ -204,7 +204,7 @@ fn a_file_that_has_lost_its_end_is_reported() {
     let (_, newest, _) = written(&disk);
     for len in [HEAD, SECTOR, 3 * BLOCK, 3 * BLOCK + 1] {
         let copy = disk.copy();
-        copy.cut(newest, len);
+        copy.set_len(newest, len);
         let error = start(&copy, 2).err().unwrap();
         assert!(error.contains(&format!("file {newest} is damaged at byte {len}")), "{error}");
     }

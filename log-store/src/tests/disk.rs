@@ -144,11 +144,11 @@ impl MemoryDisk {
         content.sync();
     }
 
-    /// Shortens a file, as a file system may that was repaired.
-    pub(crate) fn cut(&self, id: u64, len: usize) {
+    /// Changes the length of a file, as the repair of a file system may.
+    pub(crate) fn set_len(&self, id: u64, len: usize) {
         let mut state = locked(&self.0);
         let content = state.file(id).unwrap();
-        content.bytes.truncate(len);
+        content.bytes.resize(len, 0);
         content.sync();
     }
 

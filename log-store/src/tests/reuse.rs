@@ -125,3 +125,49 @@ async fn with_room_again_the_log_goes_on_and_has_acknowledged_nothing_before() {
     disk.full_for(0);
     assert_eq!(Model::of(&group(&start(&disk, 2).unwrap(), 1)).entries.len(), 200);
 }
+
+/// Large group ids and indexes make the points longer than the room that a segment keeps for them.
+#[test]
+fn the_points_of_many_groups_do_not_grow_past_the_end_of_their_segment() {
+    const FIRST: u64 = 1 << 40;
+    let disk = MemoryDisk::new(5);
+    let mut writer = start(&disk, 1).unwrap();
+    writer.sizes = 2 << 20..=2 << 20;
+    let ids = u64::MAX - 2_000..u64::MAX;
+    let mut write_to_all = |work: &dyn Fn() -> Work<T>| {
+        let round: Vec<_> = ids.clone().map(|id| (group(&writer, id), work())).collect();
+        writer.round(&round).unwrap();
+    };
+    write_to_all(&|| Work::Purge(LogId::new(1, 1, FIRST - 1)));
+    for index in FIRST..FIRST + 3 {
+        write_to_all(&|| Work::Append(entries(1, index..index + 1, 10)));
+    }
+    let (newest, mut index) = (writer.journal.newest, 0);
+    while writer.journal.newest == newest {
+        write(&mut writer, 1, Work::Append(entries(1, index..index + 1, 1_000)));
+        index += 1;
+    }
+    drop(writer);
+    let writer = start(&disk, 2).unwrap();
+    for id in ids {
+        assert_eq!(Model::of(&group(&writer, id)).entries.len(), 3, "group {id}");
+    }
+}
+
+#[test]
+fn files_that_have_grown_are_read_and_used_again() {
+    let disk = MemoryDisk::new(6);
+    let mut writer = start(&disk, 1).unwrap();
+    append_and_purge(&mut writer, 1, 0..100);
+    let before = Model::of(&group(&writer, 1));
+    for segment in writer.journal.segments.values() {
+        disk.set_len(segment.file.id(), segment.file.len() as usize + 8_192);
+    }
+    drop(writer);
+    let mut writer = start(&disk, 2).unwrap();
+    assert_eq!(Model::of(&group(&writer, 1)), before);
+    append_and_purge(&mut writer, 1, 100..300);
+    let after = Model::of(&group(&writer, 1));
+    drop(writer);
+    assert_eq!(Model::of(&group(&start(&disk, 3).unwrap(), 1)), after);
+}

@@ -1,0 +1,53 @@
+//! `Draft`: a record that is about to be written.
+
+use serde::Serialize;
+use smallvec::SmallVec;
+
+use crate::outline::ITEM;
+use crate::record::{HEAD, Kind};
+
+/// A few bytes, such as a vote or a log id. They usually need no allocation.
+pub(crate) type Small = SmallVec<[u8; 32]>;
+
+/// Appends the encoding of `value` to `out`.
+pub(crate) fn encode_to<W: Extend<u8>>(out: W, value: &impl Serialize) -> W {
+    postcard::to_extend(value, out).expect("writing to memory does not fail for a type that serialises")
+}
+
+/// A record before it has a place.
+pub(crate) struct Draft<B> {
+    pub(crate) kind: Kind,
+    pub(crate) group: u64,
+    pub(crate) first: u64,
+    pub(crate) count: u32,
+    /// The parts of the body. If there are none, `repeated` is the body.
+    pub(crate) parts: SmallVec<[B; 1]>,
+    /// What a start needs of the body. The round's outline repeats it.
+    pub(crate) repeated: Small,
+}
+
+impl<B: AsRef<[u8]>> Draft<B> {
+    /// A record whose whole body is repeated in the outline.
+    pub(crate) fn repeated(kind: Kind, group: u64, first: u64, count: u32, body: Small) -> Self {
+        Self { kind, group, first, count, parts: SmallVec::new(), repeated: body }
+    }
+
+    /// A record whose body a start does not need.
+    pub(crate) fn plain(kind: Kind, group: u64, first: u64, count: u32, body: B) -> Self {
+        Self { kind, group, first, count, parts: [body].into(), repeated: Small::new() }
+    }
+
+    pub(crate) fn body(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().map(AsRef::as_ref).chain(self.parts.is_empty().then_some(&self.repeated[..]))
+    }
+
+    /// The length of the record.
+    pub(crate) fn len(&self) -> usize {
+        HEAD + self.body().map(<[u8]>::len).sum::<usize>()
+    }
+
+    /// The most that the record takes, with its share of the round's outline.
+    pub(crate) fn len_with_outline(&self) -> usize {
+        self.len() + ITEM + self.repeated.len()
+    }
+}
