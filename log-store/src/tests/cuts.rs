@@ -7,6 +7,8 @@
 //! CUTS=10000 cargo test --release -p openraft-log-store cuts
 //! ```
 
+use std::ops::{Range, RangeInclusive};
+
 use openraft_adapters::engine::LogId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -18,7 +20,22 @@ use crate::group::Work;
 use crate::locked;
 use crate::writer::Writer;
 
-const GROUPS: u64 = 4;
+/// The dimensions of a history.
+struct Shape {
+    groups: Range<u64>,
+    /// The most writes in a round.
+    writes: usize,
+    segment_bytes: RangeInclusive<u64>,
+    /// How far a snapshot from the leader is ahead of the log.
+    jump: u64,
+}
+
+/// Segments are often full, and are used again.
+const SMALL: Shape = Shape { groups: 0..4, writes: 5, segment_bytes: 16 << 10..=64 << 10, jump: 3 };
+/// Many groups have points to store at the end of a segment, and ids and indexes have long encodings.
+const WIDE: Shape =
+    Shape { groups: u64::MAX - 40..u64::MAX, writes: 30, segment_bytes: 512 << 10..=1 << 20, jump: 1 << 50 };
+
 /// The number of power failures in a row on the same disk.
 const CUTS_EACH: u64 = 10;
 
@@ -36,7 +53,7 @@ struct Seen {
 }
 
 /// One write to the log that `model` describes.
-fn random_work(random: &mut SmallRng, model: &Model) -> Work<T> {
+fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<T> {
     let (first, next) = (model.first(), model.next());
     let term = model.term.max(1);
     match random.random_range(0..20) {
@@ -47,8 +64,12 @@ fn random_work(random: &mut SmallRng, model: &Model) -> Work<T> {
             let at = random.random_range(0..model.entries.len());
             Work::Purge(model.entries[at].0)
         }
-        6 if random.random_bool(0.2) => Work::Purge(LogId::new(term, 1, next + 3)),
+        6 if random.random_bool(0.2) => Work::Purge(LogId::new(term, 1, next + shape.jump)),
         7 if random.random_bool(0.1) => Work::Remove,
+        8 if next > first => {
+            let from = random.random_range(0..model.entries.len());
+            Work::Repair(model.copy(from, random.random_range(1..5)))
+        }
         _ => {
             let bytes = [10, 200, 2_000, 9_000][random.random_range(0..100usize).saturating_sub(60) / 11];
             Work::Append(entries(term, next..next + random.random_range(1..5), bytes))
@@ -57,22 +78,24 @@ fn random_work(random: &mut SmallRng, model: &Model) -> Work<T> {
 }
 
 /// One round: the writes, and what the groups hold after them.
-fn random_round(random: &mut SmallRng, before: &[Model]) -> (Vec<(u64, Work<T>)>, Vec<Model>) {
-    let mut after = before.to_vec();
+fn random_round(shape: &Shape, random: &mut SmallRng, before: &[Model]) -> (Vec<(u64, Work<T>)>, Vec<Model>) {
+    let (mut after, last) = (before.to_vec(), before.len() - 1);
     let mut round = Vec::new();
-    for _ in 0..random.random_range(1..6) {
+    for _ in 0..random.random_range(1..=shape.writes) {
         // The last group writes seldom, so that its entries hold back old segments.
-        let group = if random.random_bool(0.02) { GROUPS - 1 } else { random.random_range(0..GROUPS - 1) };
-        let model = &mut after[group as usize];
-        let work = random_work(random, model);
+        let group = if random.random_bool(0.02) { last } else { random.random_range(0..last) };
+        let model = &mut after[group];
+        let work = random_work(shape, random, model);
         model.change(&work);
-        round.push((group, work));
+        round.push((shape.groups.start + group as u64, work));
     }
     (round, after)
 }
 
-fn found(writer: &Writer<T>) -> Vec<Model> {
-    (0..GROUPS)
+fn found(shape: &Shape, writer: &Writer<T>) -> Vec<Model> {
+    shape
+        .groups
+        .clone()
         .map(|id| {
             locked(&writer.shared.groups).get(&id).map_or_else(Model::default, |group| Model::of(group))
         })
@@ -80,26 +103,28 @@ fn found(writer: &Writer<T>) -> Vec<Model> {
 }
 
 /// Writes until the power fails, several times.
-fn history(seed: u64, disk: &MemoryDisk, seen: &mut Seen) -> Result<(), String> {
+fn history(shape: &Shape, seed: u64, disk: &MemoryDisk, seen: &mut Seen) -> Result<(), String> {
     let mut random = SmallRng::seed_from_u64(seed);
-    let mut models = vec![Model::default(); GROUPS as usize];
+    let mut models = vec![Model::default(); shape.groups.clone().count()];
     for cut in 0..CUTS_EACH {
         disk.power_for(random.random_range(0..200));
         let mut writer = start(disk, random.random())?;
+        writer.sizes = shape.segment_bytes.clone();
         let after = loop {
-            let (round, after) = random_round(&mut random, &models);
+            let (round, after) = random_round(shape, &mut random, &models);
             let round: Vec<_> = round.into_iter().map(|(id, work)| (group(&writer, id), work)).collect();
-            if writer.round(&round).is_err() {
-                break after;
+            match writer.round(&round) {
+                Ok(refused) if refused.is_empty() => models = after,
+                Err(_) if disk.is_off() => break after,
+                other => return Err(format!("before cut {cut}, a round ended with {other:?}")),
             }
-            models = after;
         };
         seen.segments = seen.segments.max(writer.journal.next_number);
         seen.moved += writer.shared.counters.moved_bytes.load(std::sync::atomic::Ordering::Relaxed);
         drop(writer);
         disk.restart();
         let writer = start(disk, random.random())?;
-        let found = found(&writer);
+        let found = found(shape, &writer);
         if found == after {
             seen.kept += 1;
         } else if found == models {
@@ -118,7 +143,8 @@ fn history(seed: u64, disk: &MemoryDisk, seen: &mut Seen) -> Result<(), String> 
 fn a_power_failure_loses_nothing_acknowledged() {
     let mut seen = Seen::default();
     for seed in 0..cuts() / CUTS_EACH {
-        if let Err(error) = history(seed, &MemoryDisk::new(seed), &mut seen) {
+        let shape = if seed % 10 == 9 { WIDE } else { SMALL };
+        if let Err(error) = history(&shape, seed, &MemoryDisk::new(seed), &mut seen) {
             panic!("seed {seed}: {error}");
         }
     }
@@ -152,6 +178,7 @@ fn a_second_power_failure_after_a_torn_end_loses_nothing_either() {
 
 #[test]
 fn cuts_notice_a_disk_that_does_not_sync() {
-    let lossy = |seed| history(seed, &MemoryDisk::new(seed).without_sync(), &mut Seen::default()).is_err();
+    let lossy =
+        |seed| history(&SMALL, seed, &MemoryDisk::new(seed).without_sync(), &mut Seen::default()).is_err();
     assert!((0..10).filter(|seed| lossy(*seed)).count() > 5);
 }

@@ -117,6 +117,10 @@ impl MemoryDisk {
         locked(&self.0).power = operations;
     }
 
+    pub(crate) fn is_off(&self) -> bool {
+        locked(&self.0).power == 0
+    }
+
     /// The power comes back, and the disk holds what survived.
     pub(crate) fn restart(&self) {
         let state = &mut *locked(&self.0);

@@ -46,6 +46,13 @@ impl Model {
         }
     }
 
+    /// Up to `count` of the entries, after the first `skip`.
+    pub(crate) fn copy(&self, skip: usize, count: usize) -> EntryRange<T> {
+        let entry =
+            |(log_id, data): &(_, Vec<u8>)| Entry::new(*log_id, EntryPayload::Normal(data.clone().into()));
+        EntryRange::from_entries(self.entries.iter().skip(skip).take(count).map(entry).collect())
+    }
+
     /// What `group` holds.
     pub(crate) fn of(group: &Group<T>) -> Self {
         let state = locked(&group.state).to_log_state().unwrap();
