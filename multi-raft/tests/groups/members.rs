@@ -1,0 +1,208 @@
+//! Groups are created, joined, left and started again.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn groups_have_members_and_logs_of_their_own() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, _, third] = seven(&nodes).await;
+    let eight = nodes[1].lead(8).await.unwrap();
+    assert_eq!(write(&first, 5).await, 5);
+    assert_eq!(write(&eight, 1).await, 1);
+    assert_eq!(write(&first, 5).await, 10);
+    third
+        .wait(Some(Duration::from_secs(5)))
+        .metrics(|m| m.applied >= first.metrics().borrow().applied, "it follows")
+        .await
+        .unwrap();
+    assert!(nodes[0].group(8).is_none());
+    assert_eq!(nodes[0].lead(7).await.unwrap().replica(), first.replica(), "a second call finds the replica");
+    assert_eq!(nodes[0].lead(0).await.unwrap_err(), GroupError::Reserved);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_all_groups_come_back() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, ..] = seven(&nodes).await;
+    let eight = nodes[2].lead(8).await.unwrap();
+    write(&first, 5).await;
+    write(&eight, 3).await;
+    drop((first, eight));
+    for (id, node) in (1..).zip(nodes) {
+        cluster.stop(id, node).await;
+    }
+    let nodes = cluster.start_three().await;
+    assert_eq!(write(&leader(&[&nodes[0], &nodes[1], &nodes[2]], 7).await, 1).await, 6);
+    assert_eq!(write(&leader(&[&nodes[2]], 8).await, 1).await, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_leaves_with_its_data_and_joins_again_as_a_new_replica() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, second, _] = seven(&nodes).await;
+    write(&first, 5).await;
+    let before = second.replica().store_id;
+    // A follower, and then the leader.
+    nodes[1].leave(7).await.unwrap();
+    assert_eq!(cluster.disks[&2].records().unwrap(), BTreeMap::new());
+    assert!(cluster.disks[&2].log(7).log_state().await.unwrap().last_log_id.is_none());
+    assert_eq!(nodes[1].leave(7).await.unwrap_err(), GroupError::NoReplica { group: 7 });
+    nodes[0].leave(7).await.unwrap();
+    let third = leader(&[&nodes[2]], 7).await;
+    assert_eq!(write(&third, 5).await, 10);
+    let second = nodes[1].join(7, vec![address(1), address(3)]).await.unwrap();
+    assert_ne!(second.replica().store_id, before);
+    let members: Vec<u64> = third.metrics().borrow().membership.membership.nodes().keys().copied().collect();
+    assert_eq!(members, [2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_voter_cannot_leave() {
+    let mut cluster = Cluster::default();
+    let node = cluster.start(1).await;
+    node.lead(7).await.unwrap();
+    let error = node.leave(7).await.unwrap_err().to_string();
+    assert!(error.contains("destroy the group"), "{error}");
+    assert!(node.group(7).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_removed_by_others_is_removed_with_its_data() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, ..] = seven(&nodes).await;
+    first.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(nodes[2].group(7).is_none());
+    assert_eq!(cluster.disks[&3].records().unwrap(), BTreeMap::new());
+    nodes[2].join(7, vec![address(1)]).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_replaced_while_others_were_removed_keeps_its_data() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, _, third] = &nodes;
+    for group in [7, 8] {
+        let led = first.lead(group).await.unwrap();
+        third.join(group, vec![address(1)]).await.unwrap();
+        led.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    }
+    // The node finds both removed, and begins with the group 7.
+    while third.group(7).is_some() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let before = third.group(8).unwrap().replica();
+    third.leave(8).await.unwrap();
+    let again = third.join(8, vec![address(1)]).await.unwrap().replica();
+    assert_ne!(before, again);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(third.group(8).unwrap().replica(), again);
+    assert!(cluster.disks[&3].log(8).log_state().await.unwrap().last_log_id.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_groups_of_one_number_refuse_each_other() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    nodes[0].lead(7).await.unwrap();
+    let other = nodes[1].lead(7).await.unwrap();
+    write(&other, 4).await;
+    // What is left of a member of one group asks the other.
+    let store = cluster.disks[&2].clone();
+    let record = store.records().unwrap()[&7].clone();
+    let members = vec![address(1)];
+    let stage = openraft_adapters::GroupStage::Joined { members, promote: true };
+    let record = openraft_adapters::GroupRecord { store_id: StoreId(99), stage, ..record };
+    cluster.disks.entry(3).or_default().record(7, Some(record)).await.unwrap();
+    let [_, _, third] = nodes;
+    cluster.stop(3, third).await;
+    let third = cluster.start(3).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let standing = third.replica(7).unwrap().standing.borrow().clone();
+    assert!(
+        matches!(&standing, Standing::Excluded(reason) if reason.contains("two groups 7")),
+        "{standing:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_waits_for_a_member_and_may_be_given_up() {
+    let mut cluster = Cluster::default();
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    let joined = tokio::time::timeout(Duration::from_secs(1), first.join(7, vec![address(2)])).await;
+    assert!(joined.is_err(), "there is no group yet");
+    let replica = first.replica(7).unwrap();
+    assert_eq!(*replica.standing.borrow(), Standing::Arriving);
+    let waiting = replica.waiting.borrow().clone();
+    assert!(waiting.contains("node 2 has no replica of the group 7"), "{waiting}");
+    // It goes on by itself.
+    second.lead(7).await.unwrap();
+    first.join(7, vec![address(2)]).await.unwrap();
+    // One that nobody has admitted leaves without asking anyone for long.
+    let third = cluster.start(3).await;
+    let _ = tokio::time::timeout(Duration::from_secs(1), third.join(9, vec![address(2)])).await;
+    third.leave(9).await.unwrap();
+    assert!(third.groups().is_empty());
+    assert!(matches!(third.join(9, Vec::new()).await, Err(GroupError::Refused { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_to_join_that_arrives_late_does_not_bring_back_a_replica_that_has_left() {
+    let mut cluster = Cluster::default();
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    let group = first.lead(7).await.unwrap();
+    let mut asked = 0;
+    cluster.router.set_faults(move |message: &Transit<u64>| {
+        if (message.from, message.kind) != (2, MessageKind::ReadIndex) {
+            return Fate::Deliver;
+        }
+        asked += 1;
+        if asked == 1 { Fate::Delay(Duration::from_secs(3)) } else { Fate::Deliver }
+    });
+    let joined = tokio::time::timeout(Duration::from_secs(1), second.join(7, vec![address(1)])).await;
+    assert!(joined.is_err(), "the request is under way");
+    second.leave(7).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(second.groups().is_empty());
+    assert_eq!(group.metrics().borrow().membership.membership.nodes().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_groups_that_are_being_created_and_for_nobody_who_does_not_answer() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    seven(&nodes).await;
+    // The others do not answer a node that wants to leave.
+    [1, 3].iter().for_each(|id| cluster.router.isolate(*id));
+    let creating: Vec<_> = (10..30)
+        .map(|group| {
+            let node = nodes[1].clone();
+            tokio::spawn(async move { node.lead(group).await })
+        })
+        .collect();
+    let leaving = tokio::spawn({
+        let node = nodes[1].clone();
+        async move { node.leave(7).await }
+    });
+    tokio::task::yield_now().await;
+    let begin = tokio::time::Instant::now();
+    nodes[1].shutdown().await;
+    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
+    let left = nodes[1].groups();
+    assert!(!left.values().any(|group| matches!(group, GroupStatus::Running(_))), "{left:?}");
+    assert_eq!(leaving.await.unwrap(), Err(GroupError::Stopped));
+    for led in creating {
+        let led = led.await.unwrap();
+        assert!(led.is_err() || led.is_ok_and(|raft| raft.metrics().borrow().fatal.is_some()));
+    }
+    assert_eq!(nodes[1].lead(8).await.unwrap_err(), GroupError::Stopped);
+    // Nothing holds the store any more.
+    let [first, second, third] = nodes;
+    drop(second);
+    assert_eq!(cluster.opened[&2].strong_count(), 0);
+    drop((first, third));
+}
