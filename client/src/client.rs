@@ -1,10 +1,8 @@
 //! `Client`: writes to a cluster and reads from it, in a process that is no node.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
 use crate::sessions::{Lent, Sessions};
+use crate::targets::Targets;
 use crate::{App, Consistency, ReadError, Token, WriteError, values};
 
 /// The type of a body in postcard. Any other body is JSON.
@@ -75,37 +74,20 @@ async fn pause_before_retry(end: Instant) -> bool {
 /// their connections.
 pub struct Client<A: App> {
     http: HttpClient,
-    addresses: Arc<[String]>,
     token: Option<Token>,
     within: Duration,
-    way: Arc<Way>,
+    targets: Arc<Targets>,
     sessions: Arc<Sessions>,
     app: PhantomData<fn() -> A>,
-}
-
-/// Which node is asked.
-#[derive(Default)]
-struct Way {
-    /// How often a node was given up for the next one of the list.
-    turns: AtomicUsize,
-    learned: Mutex<Learned>,
-}
-
-#[derive(Default)]
-struct Learned {
-    leader: Option<String>,
-    /// Addresses that nodes have named and this process does not reach. The nodes may use others among themselves.
-    unreachable: BTreeSet<String>,
 }
 
 impl<A: App> Clone for Client<A> {
     fn clone(&self) -> Self {
         Self {
             http: self.http.clone(),
-            addresses: self.addresses.clone(),
             token: self.token.clone(),
             within: self.within,
-            way: self.way.clone(),
+            targets: self.targets.clone(),
             sessions: self.sessions.clone(),
             app: PhantomData,
         }
@@ -114,7 +96,7 @@ impl<A: App> Clone for Client<A> {
 
 impl<A: App> fmt::Debug for Client<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("addresses", &self.addresses).finish_non_exhaustive()
+        f.debug_struct("Client").field("addresses", &self.targets.addresses).finish_non_exhaustive()
     }
 }
 
@@ -152,45 +134,15 @@ fn write_error(failure: Failure) -> WriteError {
     }
 }
 
-impl Way {
-    fn learned(&self) -> MutexGuard<'_, Learned> {
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The leader, as far as it is known, or the next node of the list.
-    fn target(&self, addresses: &[String]) -> Option<String> {
-        let leader = self.learned().leader.clone();
-        leader.or_else(|| addresses.get(self.turns.load(Ordering::Relaxed) % addresses.len().max(1)).cloned())
-    }
-
-    fn learn(&self, leader: Option<&str>) {
-        let mut learned = self.learned();
-        if let Some(leader) = leader.filter(|leader| !learned.unreachable.contains(*leader)) {
-            learned.leader = Some(leader.to_owned());
-        }
-    }
-
-    /// The next attempt goes to another node.
-    fn give_up(&self, target: &str, reachable: bool) {
-        let mut learned = self.learned();
-        if learned.leader.take_if(|leader| leader == target).is_none() {
-            self.turns.fetch_add(1, Ordering::Relaxed);
-        } else if !reachable {
-            learned.unreachable.insert(target.to_owned());
-        }
-    }
-}
-
 impl<A: App> Client<A> {
     /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough. This opens no
     /// connection: the first call does.
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         Self {
             http: http_client(Dialer::new(None, CONNECT_WITHIN)),
-            addresses: addresses.into_iter().map(Into::into).collect(),
+            targets: Arc::new(Targets::new(addresses.into_iter().map(Into::into).collect())),
             token: None,
             within: WITHIN,
-            way: Arc::default(),
             sessions: Arc::default(),
             app: PhantomData,
         }
@@ -247,8 +199,9 @@ impl<A: App> Client<A> {
     ) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
+        let mut refusal = None;
         loop {
-            let reason = match self.ask(&path, body.clone(), end).await.map_err(write_error) {
+            let reason = match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(write_error) {
                 Ok(reply) => return Ok(reply),
                 Err(WriteError::NotWritten { reason }) => reason,
                 Err(WriteError::OutcomeUnknown { reason }) if session.is_open() => {
@@ -276,11 +229,12 @@ impl<A: App> Client<A> {
 
     /// A session that no other write uses: one that is open already, or a new one.
     async fn session(&self, end: Instant) -> Result<Lent<'_>, WriteError> {
+        let mut refusal = None;
         loop {
             if let Some(lent) = self.sessions.lend() {
                 return Ok(lent);
             }
-            let reason = match self.ask("session", Bytes::new(), end).await {
+            let reason = match self.ask("session", Bytes::new(), end, &mut refusal).await {
                 Ok(id) => match values::decode(&id) {
                     Ok(id) => return Ok(self.sessions.opened(id)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
@@ -324,8 +278,9 @@ impl<A: App> Client<A> {
             Consistency::Lease => "read?consistency=lease",
             Consistency::Stale => "read?consistency=stale",
         };
+        let mut refusal = None;
         loop {
-            let reason = match self.ask(path, body.clone(), end).await {
+            let reason = match self.ask(path, body.clone(), end, &mut refusal).await {
                 Ok(answer) => {
                     return values::decode(&answer)
                         .map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)));
@@ -342,15 +297,22 @@ impl<A: App> Client<A> {
         }
     }
 
-    /// Asks one node, until `end`.
-    async fn ask(&self, path: &str, body: Bytes, end: Instant) -> Result<Bytes, Failure> {
-        let Some(target) = self.way.target(&self.addresses) else {
+    /// Asks one node, until `end`. `refused` keeps the last refusal of a node during this call. If the next node does not answer,
+    /// the error repeats it, because it usually names the cause.
+    async fn ask(
+        &self,
+        path: &str,
+        body: Bytes,
+        end: Instant,
+        refused: &mut Option<String>,
+    ) -> Result<Bytes, Failure> {
+        let Some(target) = self.targets.current() else {
             return Err(Failure::NotSent("the client was given no address".to_owned()));
         };
         let request = Request::post(format!("http://{target}/node/v1/app/{path}"))
             .header(CONTENT_TYPE, POSTCARD)
             .body(Full::new(body));
-        let answer = match request {
+        let mut answer = match request {
             Ok(mut request) => {
                 if let Some(token) = &self.token {
                     request.headers_mut().insert(AUTHORIZATION, token.authorization());
@@ -364,7 +326,16 @@ impl<A: App> Client<A> {
             Err(error) => Err(Failure::NotSent(format!("{target} is no address: {error}"))),
         };
         if let Err(failure) = &answer {
-            self.way.give_up(&target, !matches!(failure, Failure::NotSent(_)));
+            self.targets.give_up(&target, !matches!(failure, Failure::NotSent(_)), Instant::now());
+        }
+        match (&mut answer, &*refused) {
+            (Err(Failure::Answered(refusal)), _) => {
+                *refused = Some(format!("{target} answered: {}", refusal.message))
+            }
+            (Err(Failure::NotSent(reason) | Failure::Lost(reason)), Some(earlier)) => {
+                *reason = format!("{reason}; earlier, {earlier}")
+            }
+            _ => {}
         }
         answer
     }
@@ -381,7 +352,9 @@ impl<A: App> Client<A> {
             let reason = format!("{target} takes only connections with TLS: give the client certificates");
             return Err(Failure::Answered(Refusal { code: "unauthorized".to_owned(), message: reason }));
         }
-        self.way.learn(answer.headers().get(LEADER_HEADER).and_then(|leader| leader.to_str().ok()));
+        if let Some(leader) = answer.headers().get(LEADER_HEADER).and_then(|leader| leader.to_str().ok()) {
+            self.targets.learn(leader, Instant::now());
+        }
         let status = answer.status();
         let body = read_whole(answer).await;
         let body = body.map_err(|cause| Failure::Lost(format!("{target} gave no whole answer: {cause}")))?;

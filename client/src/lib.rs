@@ -49,6 +49,7 @@ mod client;
 mod error;
 mod http;
 mod sessions;
+mod targets;
 mod token;
 mod values;
 

@@ -174,6 +174,8 @@ impl Client {
         // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later attempt succeeds.
         let mut unknown: Option<String> = None;
         let mut last = "none: nobody said in time who leads".to_owned();
+        // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
+        let mut refused: Option<String> = None;
         loop {
             let target = match whom {
                 Whom::Leader => {
@@ -191,6 +193,7 @@ impl Client {
             }
             let result = self.http.call(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;
             attempts += 1;
+            let answered = result.is_ok();
             last = match verdict::judge(result, repeat, unknown.as_deref()) {
                 Verdict::Done(answer) => return Ok(Answered { answer, attempts, waited }),
                 Verdict::Stop(error) => {
@@ -214,6 +217,7 @@ impl Client {
                     // The client goes to the first leader that is named at once. Later it pauses, because two nodes might
                     // name each other.
                     if attempts == 1 {
+                        refused = Some(format!("{target} answered: {reason}"));
                         last = reason;
                         continue;
                     }
@@ -228,13 +232,20 @@ impl Client {
                     self.targets.failed(&target);
                     // An earlier answer of a node says more than that the last attempt had too little time.
                     let cut_short = attempts > 1 && left < ATTEMPT_TIMEOUT && call.method == Method::GET;
-                    let reason = if maybe_done && cut_short { last } else { reason };
+                    let reason = match &refused {
+                        _ if maybe_done && cut_short && !answered => last,
+                        Some(earlier) if !answered => format!("{reason}; earlier, {earlier}"),
+                        _ => reason,
+                    };
                     if maybe_done {
                         unknown = Some(reason.clone());
                     }
                     reason
                 }
             };
+            if answered {
+                refused = Some(format!("{target} answered: {last}"));
+            }
             if Instant::now() + pause >= end {
                 return Err(self.out_of_time(unknown, last));
             }
@@ -341,6 +352,19 @@ mod tests {
         let client = Client::new(endpoints, Duration::from_secs(2));
         let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
         assert!(error.to_string().contains("node 2 is away"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn the_explanation_of_a_node_is_not_hidden_by_nodes_that_are_down() {
+        // A port that is bound and does not listen refuses connections.
+        let down = tokio::net::TcpSocket::new_v4().unwrap();
+        down.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        // So many that the time is over before the first node is asked again.
+        let mut endpoints = vec![down.local_addr().unwrap().to_string(); 100];
+        endpoints[0] = node(r#"{"code": "not_ready", "message": "no quorum"}"#, usize::MAX).await;
+        let client = Client::new(endpoints, Duration::from_secs(3));
+        let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
+        assert!(error.to_string().contains("no quorum"), "{error}");
     }
 
     #[tokio::test]

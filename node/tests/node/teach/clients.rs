@@ -108,6 +108,23 @@ async fn a_write_is_not_repeated_when_too_little_time_is_left_for_the_answer() {
 }
 
 #[tokio::test]
+async fn the_explanation_of_a_node_is_not_hidden_by_nodes_that_are_down() {
+    let refusal =
+        (axum::http::StatusCode::SERVICE_UNAVAILABLE, r#"{"code": "not_ready", "message": "no quorum"}"#);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // So many that the time is over before the first node is asked again.
+    let mut nodes = vec![addresses(1).remove(0).1; 100];
+    nodes[0] = listener.local_addr().unwrap().to_string();
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(refusal)).into_future());
+    let [writer, reader] = [(); 2].map(|()| Client::<Words>::connect(&nodes).within(Duration::from_secs(3)));
+    let (write, read) =
+        tokio::join!(writer.write("word".to_owned()), reader.read(0, Consistency::Linearizable));
+    for error in [write.unwrap_err().to_string(), read.unwrap_err().to_string()] {
+        assert!(error.contains("no quorum"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn without_a_session_a_write_that_a_proxy_could_not_finish_is_not_sent_again() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
