@@ -27,8 +27,8 @@ pub enum CodecError {
     /// The proposal in the entry cannot be decoded as the application's type, for example because that type has
     /// changed.
     #[error(
-        "what the entry {log_id} proposes does not decode as {proposal} ({cause}): a program wrote it whose proposal type \
-         is another. Nothing is lost: run the program that wrote it, or teach this one to decode it as well (add variants \
+        "the proposal in entry {log_id} does not decode as {proposal} ({cause}): it was written by a program with \
+         a different proposal type. Nothing is lost: run the program that wrote it, or change this one to decode it as well (add variants \
          only at the end of an enum; never remove or reorder them or change their fields)"
     )]
     Proposal {

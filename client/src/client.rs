@@ -323,7 +323,7 @@ impl<A: App> Client<A> {
                     Err(Failure::Lost(format!("{target} gave no answer within {within}")))
                 })
             }
-            Err(error) => Err(Failure::NotSent(format!("{target} is no address: {error}"))),
+            Err(error) => Err(Failure::NotSent(format!("{target} is not an address: {error}"))),
         };
         if let Err(failure) = &answer {
             self.targets.give_up(&target, !matches!(failure, Failure::NotSent(_)), Instant::now());
@@ -349,7 +349,7 @@ impl<A: App> Client<A> {
             }
         })?;
         if answer.headers().contains_key(REQUIRES_TLS_HEADER) {
-            let reason = format!("{target} takes only connections with TLS: give the client certificates");
+            let reason = format!("{target} accepts only TLS connections: give the client certificates");
             return Err(Failure::Answered(Refusal { code: "unauthorized".to_owned(), message: reason }));
         }
         if let Some(leader) = answer.headers().get(LEADER_HEADER).and_then(|leader| leader.to_str().ok()) {
@@ -357,7 +357,8 @@ impl<A: App> Client<A> {
         }
         let status = answer.status();
         let body = read_whole(answer).await;
-        let body = body.map_err(|cause| Failure::Lost(format!("{target} gave no whole answer: {cause}")))?;
+        let body =
+            body.map_err(|cause| Failure::Lost(format!("{target} gave an incomplete answer: {cause}")))?;
         if status.is_success() {
             return Ok(body);
         }
@@ -370,7 +371,7 @@ impl<A: App> Client<A> {
             Ok(refusal) => Failure::Answered(refusal),
             // A proxy may say this after the node has carried out the request.
             Err(_) if status.is_server_error() => {
-                Failure::Lost(format!("{target} answered {status}, which is no answer of a node"))
+                Failure::Lost(format!("{target} answered {status}, which is not a node's answer"))
             }
             // With this, no route was reached.
             Err(_) => Failure::NotSent(format!(

@@ -51,7 +51,7 @@ pub enum WriteError {
     },
     /// Certainly not written: this node is in no cluster and will not come into one by itself. It was removed, its
     /// `join` was refused, or its directory belongs to another cluster.
-    #[error("nothing was written: this node is no member of its cluster: {reason}")]
+    #[error("nothing was written: this node is not a member of its cluster: {reason}")]
     NoMember {
         /// Why, and what to do.
         reason: String,
@@ -102,7 +102,7 @@ pub enum ReadError {
         reason: String,
     },
     /// This node is in no cluster and will not get into one by itself. So nobody can tell it whether its state is new enough.
-    #[error("this node is no member of its cluster: {reason}; Consistency::Stale reads what it has")]
+    #[error("this node is not a member of its cluster: {reason}; Consistency::Stale reads what it has")]
     NoMember {
         /// Why, and what to do.
         reason: String,
@@ -115,7 +115,7 @@ pub enum ReadError {
     },
     /// The read asked for a lease, but `lease_reads` is off in this node's configuration.
     #[error(
-        "a read by lease was asked for, and lease reads are off: where no machine is ever suspended or moved while it \
+        "a lease read was requested, but lease reads are off: where no machine is ever suspended or moved while it \
          runs, set lease_reads in the config() of every node; else read with Consistency::Linearizable"
     )]
     LeasesOff,

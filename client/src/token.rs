@@ -68,7 +68,7 @@ fn header(token: &str) -> Result<HeaderValue, String> {
         ));
     }
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
-        return Err("contains a token with other characters than letters, digits and -._~+/=".to_owned());
+        return Err("contains a token with characters other than letters, digits and -._~+/=".to_owned());
     }
     let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|error| error.to_string())?;
     value.set_sensitive(true);
@@ -116,7 +116,7 @@ mod tests {
         for (text, words) in [
             ("\n \n", "no token"),
             ("short", "less than 20 characters"),
-            ("twenty characters and spaces", "other characters"),
+            ("twenty characters and spaces", "characters other than"),
         ] {
             let error = Token::parse(text).unwrap_err();
             assert!(error.contains(words), "{error}");

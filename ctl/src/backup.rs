@@ -44,7 +44,7 @@ pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> Strin
     let backup = open(&options.file).await?;
     let mut text = describe(&backup);
     if options.data.is_none() {
-        text += "The file is whole. With --data, --id and --address it is restored.\n";
+        text += "The file is intact. With --data, --id and --address it is restored.\n";
     }
     options.output.show(&Found::of(&backup), text)?;
     // One is not given without the others.

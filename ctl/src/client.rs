@@ -173,7 +173,7 @@ impl Client {
         let mut attempts = 0;
         // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later attempt succeeds.
         let mut unknown: Option<String> = None;
-        let mut last = "none: nobody said in time who leads".to_owned();
+        let mut last = "none: no node named a leader in time".to_owned();
         // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
         let mut refused: Option<String> = None;
         loop {

@@ -103,8 +103,9 @@ async fn copy(
     out: &mut (impl AsyncWrite + Unpin),
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let incomplete =
-        |why: String| Failure::error(format!("it is incomplete, the node went away: {why}; run it again"));
+    let incomplete = |why: String| {
+        Failure::error(format!("it is incomplete, the node stopped sending: {why}; run it again"))
+    };
     loop {
         let frame = match tokio::time::timeout(patience, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,

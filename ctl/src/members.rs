@@ -46,9 +46,9 @@ fn query(ForceOption { force }: ForceOption) -> &'static str {
 async fn change(client: &Client, method: Method, path: String) -> Result<MembersAnswer, Failure> {
     let result = client.call(&Call::new(method, path), Repeat::Freely).await;
     let answered = result.map_err(|error| match error {
-        CallError::OutcomeUnknown { reason } => {
-            Failure::OutcomeUnknown(format!("outcome unknown: {reason}; `member list` shows what is"))
-        }
+        CallError::OutcomeUnknown { reason } => Failure::OutcomeUnknown(format!(
+            "outcome unknown: {reason}; `member list` shows the current members"
+        )),
         error => error.into(),
     })?;
     answered.json("the change is done")
@@ -75,7 +75,7 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
     let new = found.map_err(Failure::Error)?;
     if new.cluster_id.is_none() {
         return Err(Failure::error(format!(
-            "node {} at {address} is in no cluster yet: let it join the one of {}, and it is added by itself",
+            "node {} at {address} is not in a cluster yet: let it join the one of {}, and it is added by itself",
             new.id, ours.address
         )));
     }

@@ -62,5 +62,5 @@ async fn order_snapshot(client: &Client, endpoint: &str, call: &Call) -> Result<
         return Err(format!("{endpoint}: {}", ErrorBody::message_of(answer.status, &answer.body)));
     }
     serde_json::from_slice(&answer.body)
-        .map_err(|e| format!("{endpoint} has the order, but its answer is not understood: {e}"))
+        .map_err(|e| format!("{endpoint} received the request, but its answer is not understood: {e}"))
 }

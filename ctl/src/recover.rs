@@ -85,7 +85,7 @@ fn advice(program: &str, most: &Survivor, several: bool, running: bool) -> Strin
     let dir = for_a_shell(&dir.display().to_string());
     let mut text = String::from("Nothing was changed.\n");
     if several {
-        let _ = writeln!(text, "No other holds more than {dir}: if you recover, take this one.");
+        let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, take this one.");
     }
     if !most.unfinished && members.iter().all(|member| !member.voter || member.id == *id) {
         let _ = writeln!(text, "Node {id} is the only voter of its cluster: start it, it needs no recovery.");
@@ -99,7 +99,7 @@ fn advice(program: &str, most: &Survivor, several: bool, running: bool) -> Strin
     }
     let _ = writeln!(
         text,
-        "  1. Switch the other nodes off for good, and delete their directories.\n  2. {program} recover {dir} --new-cluster\n\
+        "  1. Switch the other nodes off permanently, and delete their directories.\n  2. {program} recover {dir} --new-cluster\n\
          {PAGE} explains each step."
     );
     text

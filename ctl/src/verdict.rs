@@ -100,7 +100,7 @@ fn mismatch(body: ErrorBody, unknown: Option<&str>) -> CallError {
         None => CallError::Refused(body),
         Some(earlier) => CallError::OutcomeUnknown {
             reason: format!(
-                "an attempt may have had its effect ({earlier}), and then the key was found changed, by that attempt or \
+                "an attempt may have taken effect ({earlier}), and then the key was found changed, by that attempt or \
                  by another write ({})",
                 body.message
             ),

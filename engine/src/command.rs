@@ -292,7 +292,7 @@ pub enum ChangeRefused<NID: NodeId> {
     Invalid(InvalidChange<NID>),
     /// A node that would become a voter lags behind, so that the cluster would wait for it (thesis 4.2.1).
     #[error(
-        "node {id} has not caught up: it holds the log up to {} of {}{}; add it as a learner that is promoted by itself, or ask again later",
+        "node {id} has not caught up: it holds the log up to {} of {}{}; add it as a learner that is promoted automatically, or ask again later",
         index(.matched), index(.last), if *.reachable { "" } else { ", and does not answer" }
     )]
     NotCaughtUp {
@@ -336,9 +336,7 @@ pub enum ChangeRefused<NID: NodeId> {
     },
     /// This node lost its leadership while the change was under way. The next leader finishes the change if its log has
     /// the entry with which the change began. Otherwise nothing was changed.
-    #[error(
-        "leadership was lost after the change had begun; whether it takes effect is open: look at the membership"
-    )]
+    #[error("leadership was lost after the change had begun; its outcome is unknown: check the membership")]
     LeadershipLost,
 }
 
@@ -403,7 +401,7 @@ pub enum TransferRefused<NID: NodeId> {
         to: NID,
     },
     /// The target did not take over in time. This node still leads, and takes proposals again.
-    #[error("node {to} did not take over in time; this node leads on")]
+    #[error("node {to} did not take over in time; this node remains the leader")]
     TimedOut {
         /// The target.
         to: NID,

@@ -7,7 +7,7 @@
 //! (`admitted`, see [`Member::admitted`](crate::Member::admitted)). The receiver's log may still name an earlier store
 //! of the sender. Then the receiver accepts the request only if the sender's store was admitted later.
 //!
-//! A leader's message names the store that it is meant for (`to`). So a node that is in no cluster yet can tell that a
+//! A leader's message names the store that it is meant for (`to`). So a node that is not in a cluster yet can tell that a
 //! cluster has admitted its store.
 //!
 //! The entries of an append are not part of these types. The driver sends them with the header, in a type of its own.

@@ -192,7 +192,7 @@ fn read_at<C: RaftTypeConfig>(
     let batch = batch.map_err(|e| undecodable(StorageError::new(action(), &e)))?;
     let entries = EntryRange::from_batch(batch);
     if (entries.first_index(), entries.end_index()) != (Some(indexes.start), Some(end)) {
-        return Err(undecodable(StorageError::message(action(), format!("{entries:?} stand there"))));
+        return Err(undecodable(StorageError::message(action(), format!("found {entries:?} instead"))));
     }
     Ok(entries)
 }

@@ -124,7 +124,7 @@ impl<'a> Rounds<'a> {
             return Ok(End::Clean);
         }
         if newest > Some(next) {
-            let what = "a round is damaged that was synced before the next one was written";
+            let what = "a round is damaged, although it was synced before the next one was written";
             return Ok(End::Damaged(self.damaged(what)));
         }
         // If the first record is not whole, at least its own sectors must be there for it to count as damaged.

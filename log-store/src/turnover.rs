@@ -103,7 +103,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                 }
                 result => {
                     if waits && result.is_ok() {
-                        tracing::info!("the disk has room again, and the log goes on");
+                        tracing::info!("the disk has room again, and the log continues");
                     }
                     return result.map_err(|e| StorageError::new("making the next file of the log", &e));
                 }

@@ -306,7 +306,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             }
             Err(error) => {
                 self.parts.mailboxes.close(group);
-                tracing::error!(group, %error, "a replica does not start; the others go on");
+                tracing::error!(group, %error, "a replica cannot start; the other replicas are not affected");
                 let reason = match error {
                     GroupError::Failed { reason, .. } => reason.clone(),
                     other => other.to_string(),

@@ -60,7 +60,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
                 self.asked.destroyed.store(true, Ordering::Relaxed);
                 JoinReply::Refused { reason: GroupError::Destroyed { group: self.group }.to_string() }
             }
-            other => JoinReply::NotNow { reason: format!("its answer is of a later release: {other:?}") },
+            other => JoinReply::NotNow { reason: format!("its answer is from a later release: {other:?}") },
         })
     }
 }
@@ -283,7 +283,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                     }
                     reason
                 }
-                other => format!("a member's answer is of a later release: {other:?}"),
+                other => format!("a member's answer is from a later release: {other:?}"),
             };
             if env.now() + PAUSE >= end {
                 return Err(GroupError::Timeout { group, reason });

@@ -105,7 +105,9 @@ impl<C: RaftTypeConfig> Inner<C> {
             match self.change(group, replica, work).await {
                 Ok(())
                 | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
-                Err(error) => tracing::error!(group, %error, "a removed replica is still there"),
+                Err(error) => {
+                    tracing::error!(group, %error, "the data of a removed replica could not be deleted")
+                }
             }
         }
     }
@@ -149,7 +151,9 @@ impl<C: RaftTypeConfig> Inner<C> {
         let work = async move { inner.remove_unless_admitted(&running, stage, admitted).await.map(drop) };
         match self.change(group, replica, work).await {
             Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
-            Err(error) => tracing::warn!(group, %error, "a replica that is no member is still there"),
+            Err(error) => {
+                tracing::warn!(group, %error, "a replica that is not a member could not be removed")
+            }
         }
     }
 
@@ -241,7 +245,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let record = GroupRecord { stage: GroupStage::Destroyed { untold: left }, ..record };
             // If this fails, they are told once more after a restart.
             if let Err(error) = self.parts.store.record(group, Some(record.clone())).await {
-                tracing::warn!(group, %error, "what others were told is not recorded");
+                tracing::warn!(group, %error, "could not record which nodes know that the group was destroyed");
             }
             self.lock().destroyed.insert(group, record);
         }

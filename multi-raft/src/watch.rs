@@ -69,7 +69,7 @@ impl<C: RaftTypeConfig> Watched<C> {
                     known.misses = 0;
                     woken.extend(in_turn(absent, &mut known.next_woken));
                     if known.process.replace(process).is_some_and(|before| before != process) {
-                        tracing::info!(node = %id, "a node was started again: the groups that it led are looked at");
+                        tracing::info!(node = %id, "a node has restarted: checking the leaders of the groups that it led");
                         doubted.extend(groups);
                     } else {
                         doubted.extend(not_led);
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> Watched<C> {
                 _ => {
                     known.misses += 1;
                     if known.misses == MISSES && !groups.is_empty() {
-                        tracing::info!(node = %id, groups = groups.len(), "a node does not answer: others are to lead its groups");
+                        tracing::info!(node = %id, groups = groups.len(), "a node does not answer: its groups will elect other leaders");
                     }
                     if known.misses >= MISSES {
                         doubted.extend(groups);

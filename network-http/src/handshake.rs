@@ -84,7 +84,10 @@ pub(crate) fn judge_peer<NID: NodeId>(
     }
     if hello.from.node_id == me.replica.node_id {
         return lasting(if hello.from.store_id == me.replica.store_id {
-            format!("node {} was connected to by itself, or by a copy of its directory", hello.from.node_id)
+            format!(
+                "node {} got a connection from itself, or from a copy of its directory",
+                hello.from.node_id
+            )
         } else {
             format!(
                 "two nodes with one id: both of us say that we are node {}; give each its own",
@@ -180,7 +183,7 @@ mod tests {
             (changed(|h| h.cluster_id = None), "you are not in a cluster yet", false),
             (changed(|h| h.to = 3), "it is node 2, not node 3", true),
             (changed(|h| h.from = replica(2, 99)), "two nodes with one id", true),
-            (changed(|h| h.from = replica(2, 22)), "by itself", true),
+            (changed(|h| h.from = replica(2, 22)), "from itself", true),
         ];
         for (hello, words, lasting) in table {
             let refusal = judge_hello(&me(), true, &frame(Kind::Hello, WIRE_VERSION, &hello)).unwrap_err();

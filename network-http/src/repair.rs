@@ -84,7 +84,7 @@ fn split(answer: &Bytes) -> Result<(u32, Bytes), String> {
 fn nothing(answer: &Bytes) -> Result<Nothing, String> {
     match answer.split_first() {
         Some((&NOTHING, rest)) => codec::decode_value(rest),
-        _ => Err("it begins as no such answer does".to_owned()),
+        _ => Err("the start of the answer is invalid".to_owned()),
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPa
     let (count, entries) = split(answer)?;
     let entries = EntryBatch::decode(entries).map_err(|error| error.to_string())?;
     if entries.entries().len() != count as usize {
-        return Err("it has another number of entries than it says".to_owned());
+        return Err("its number of entries differs from the stated one".to_owned());
     }
     Ok(Ok(LogPart::Entries(EntryRange::from_batch(entries))))
 }
@@ -119,7 +119,7 @@ pub(crate) fn decode_snapshot<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<Opti
     let (meta, length, bytes): (_, _, u64) = codec::decode_value(head)?;
     let content = rest.slice(described..);
     if content.len() as u64 != bytes {
-        return Err("it has another number of bytes than it says".to_owned());
+        return Err("its number of bytes differs from the stated one".to_owned());
     }
     Ok(Ok(Some(SnapshotPart { meta, length, content })))
 }

@@ -188,7 +188,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             WriteError::NotWritten { reason } | WriteError::Overloaded { reason } => (
                 AdminErrorCode::NotProposed,
                 format!(
-                    "no leader took the order within {within} s: {reason}; nothing was changed, it is safe to try again"
+                    "no leader accepted the request within {within} s: {reason}; nothing was changed, it is safe to try again"
                 ),
             ),
             WriteError::Refused { reason } => (refused, reason),
@@ -208,7 +208,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 /// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "there is no {method} {}; there are GET ui, status, cluster, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
+        "there is no {method} {}; the routes are GET ui, status, cluster, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
          members/ID/promote, transfer-leader, raise-version and snapshot",
         uri.path()
     );
@@ -307,7 +307,7 @@ pub(crate) fn new_node(uri: &Uri) -> Result<NewNode<BasicNode>, AdminError> {
     let not_understood = |what: String| {
         let query = uri.query().unwrap_or_default();
         let message = format!(
-            "the query `{query}` is not understood ({what}); there are address=HOST:PORT, store_id=STORE and \
+            "the query `{query}` is not understood ({what}); the parameters are address=HOST:PORT, store_id=STORE and \
              learner=true"
         );
         AdminError::new(AdminErrorCode::BadQuery, message)
@@ -343,7 +343,7 @@ struct ForceQuery {
 fn force(uri: &Uri) -> Result<bool, AdminError> {
     Query::try_from_uri(uri).map(|Query(ForceQuery { force })| force).map_err(|_| {
         let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; there is ?force=true");
+        let message = format!("the query `{query}` is not understood; use ?force=true");
         AdminError::new(AdminErrorCode::BadQuery, message)
     })
 }
@@ -393,7 +393,7 @@ struct ToQuery<T> {
 fn to<T: DeserializeOwned>(uri: &Uri, what: &str) -> Result<Option<T>, AdminError> {
     Query::try_from_uri(uri).map(|Query(ToQuery { to })| to).map_err(|_| {
         let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; there is ?to={what}");
+        let message = format!("the query `{query}` is not understood; use ?to={what}");
         AdminError::new(AdminErrorCode::BadQuery, message)
     })
 }
@@ -439,7 +439,7 @@ struct BackupQuery {
 async fn backup<C: NodeTypeConfig>(State(held): State<Held<C>>, uri: Uri) -> Result<Response, AdminError> {
     let Query(BackupQuery { stale }) = Query::try_from_uri(&uri).map_err(|_| {
         let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; there is ?stale=true");
+        let message = format!("the query `{query}` is not understood; use ?stale=true");
         AdminError::new(AdminErrorCode::BadQuery, message)
     })?;
     let node = held.node()?;
@@ -462,7 +462,7 @@ async fn backup<C: NodeTypeConfig>(State(held): State<Held<C>>, uri: Uri) -> Res
                 }
                 BackupError::Read(ReadError::NoMember { reason }) => {
                     format!(
-                        "this node is no member of its cluster: {reason}; a stale backup has what it holds"
+                        "this node is not a member of its cluster: {reason}; a stale backup has what it holds"
                     )
                 }
                 error => error.to_string(),

@@ -216,7 +216,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
             _ => {
                 tracing::warn!(
                     id = me.node_id, address = %self.me,
-                    "this node leads, and cannot reach itself at its new address; another leader will look at it"
+                    "this node leads, and cannot reach itself at its new address; another leader will check it"
                 );
                 let _ = metrics.wait_for(|m| m.current_leader != Some(m.id)).await;
                 return;

@@ -349,7 +349,7 @@ fn read(mut input: impl BufRead) -> io::Result<Result<(Head, u64), String>> {
         return Ok(Err(if other {
             "a newer release wrote it: restore it with that release".to_owned()
         } else {
-            "it is no backup of this library".to_owned()
+            "it is not a backup of this library".to_owned()
         }));
     }
     let mut line = Vec::new();
@@ -391,7 +391,7 @@ fn read(mut input: impl BufRead) -> io::Result<Result<(Head, u64), String>> {
         Err("it is only a part of a backup: its end is missing. Copy it again, or take an earlier one"
             .to_owned())
     } else {
-        Err("it is damaged: its checksum is another. Copy it again, or take an earlier one".to_owned())
+        Err("it is damaged: its checksum does not match. Copy it again, or take an earlier one".to_owned())
     })
 }
 

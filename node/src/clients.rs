@@ -144,7 +144,7 @@ fn session(uri: &Uri) -> Result<Option<ClientSession>, AdminError> {
     session.map(Some).ok_or_else(|| {
         let query = uri.query().unwrap_or_default();
         let message = format!(
-            "the query `{query}` is not understood; there is ?session=SESSION&number=N, with a session from POST session and \
+            "the query `{query}` is not understood; use ?session=SESSION&number=N, with a session from POST session and \
              the number of the write in it, from 1 on"
         );
         AdminError::new(AdminErrorCode::BadQuery, message)
@@ -209,7 +209,7 @@ fn consistency(uri: &Uri) -> Result<Consistency, AdminError> {
         _ => {
             let query = uri.query().unwrap_or_default();
             let message = format!(
-                "the query `{query}` is not understood; there is ?consistency=linearizable, lease or stale"
+                "the query `{query}` is not understood; use ?consistency=linearizable, lease or stale"
             );
             Err(AdminError::new(AdminErrorCode::BadQuery, message))
         }

@@ -64,7 +64,7 @@ fn listen_remedy(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => "stop what listens there, or give this node another address",
         ErrorKind::AddrNotAvailable => {
-            "that is no address of this machine: listen on one that is, or on 0.0.0.0 for all of them"
+            "that is not an address of this machine: listen on one that is, or on 0.0.0.0 for all of them"
         }
         ErrorKind::PermissionDenied => "ports below 1024 need a privilege: choose a greater one",
         _ => "listen on an address of this machine, host:port",
@@ -78,7 +78,7 @@ pub enum ReadyError {
     /// The node is in no cluster, and cannot change that by itself: it was removed, its
     /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. It keeps running.
     /// Stop it, remove the cause, and start it again.
-    #[error("this node is no member of its cluster: {reason}")]
+    #[error("this node is not a member of its cluster: {reason}")]
     NoMember {
         /// Why, and what to do.
         reason: String,

@@ -89,7 +89,7 @@ impl Forwarder {
             .body(Full::new(Bytes::from(body)));
         let mut request = match request {
             Ok(request) => request,
-            Err(error) => return Outcome::NotTaken(format!("{target} is no address: {error}")),
+            Err(error) => return Outcome::NotTaken(format!("{target} is not an address: {error}")),
         };
         if let Some(token) = &self.token {
             request.headers_mut().insert(AUTHORIZATION, token.authorization());
@@ -106,32 +106,32 @@ impl Forwarder {
             let status = response.status();
             if response.headers().contains_key(REQUIRES_TLS_HEADER) {
                 return Err(Outcome::NotTaken(format!(
-                    "the leader {target} takes only connections with TLS, and this node connects in plain text"
+                    "the leader {target} accepts only TLS connections, and this node connects in plain text"
                 )));
             }
             if status == StatusCode::UNAUTHORIZED {
                 return Err(Outcome::NotTaken(format!(
-                    "the leader {target} refuses the orders of this node: both need the same token"
+                    "the leader {target} refuses the requests of this node: both need the same token"
                 )));
             }
             let body = Limited::new(response.into_body(), MAX_REPLY_BYTES).collect().await;
             let body = body
                 .map_err(|error| {
-                    Outcome::Unknown(format!("the leader {target} gave no whole answer: {error}"))
+                    Outcome::Unknown(format!("the leader {target} gave an incomplete answer: {error}"))
                 })?
                 .to_bytes();
             if !status.is_success() {
                 // With this status, the order was not accepted, and nothing was proposed.
                 return Err(match status {
                     StatusCode::PAYLOAD_TOO_LARGE => Outcome::Refused(format!(
-                        "the leader at {target} takes nothing so large: cut it up, or raise max_proposal_bytes on all \
+                        "the leader at {target} accepts nothing so large: split it, or raise max_proposal_bytes on all \
                          nodes"
                     )),
                     StatusCode::SERVICE_UNAVAILABLE => Outcome::NotTaken(format!(
                         "the leader {target} has no connection left for this node (max_connections)"
                     )),
                     _ => Outcome::NotTaken(format!(
-                        "{target}, the address of the leader, answered {status} to an order: does a node of this program \
+                        "{target}, the address of the leader, answered {status} to a forwarded request: does a node of this program \
                          run there?"
                     )),
                 });

@@ -106,7 +106,7 @@ impl<A: App> AppMachine<A> {
 fn remedy(id: &str) -> String {
     format!(
         "restoring snapshot {id:?}: App::restore must read what App::snapshot wrote, also what an earlier version of the \
-         program wrote; run that version, or mend restore"
+         program wrote; run that version, or fix restore"
     )
 }
 
@@ -128,7 +128,7 @@ fn fail_apply(log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Sen
         shown.push('…');
     }
     resume_unwind(Box::new(format!(
-        "App::apply panicked at entry {log_id}, on the command {shown}: {}. It will again at every start, on every node: \
+        "App::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every start, on every node: \
          run a program whose apply answers this command instead; the log is kept",
         panic_text(panic)
     )))

@@ -231,7 +231,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let times = self.raft().write_times();
         let help = "The time from a proposal until the leader knew that a quorum had it";
         shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
-        let help = "The time from then on until the leader had applied it";
+        let help = "The time from the commit of a proposal until the leader had applied it";
         shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
         shown.gauge("memory_held_bytes", "Bytes of entries in the memory budget", metrics.held_bytes);
         shown.gauge("memory_limit_bytes", "The limit of that", metrics.held_bytes_limit);
@@ -241,12 +241,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             metrics.uncommitted_bytes,
         );
         if let Some(disk) = &status.disk {
-            shown.counter("disk_syncs", "How often the node made its disk write the log", disk.syncs);
+            shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
             shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
             shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
             let longest = Gauge::<f64, AtomicU64>::default();
             longest.set(disk.longest_sync_us as f64 / 1e6);
-            let help = "The longest time that the disk took for it";
+            let help = "The longest sync of the log";
             shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
         }
         let traffic = self.traffic().list();

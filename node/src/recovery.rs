@@ -72,7 +72,7 @@ pub enum RecoveryError {
     /// The old cluster still runs, or a part of it.
     #[error(
         "{}. While a member runs, the old cluster can go on, and there would be two. If enough of its nodes can be \
-         started, start them instead. Otherwise stop these nodes for good first", answering.join("; ")
+         started, start them instead. Otherwise stop these nodes permanently first", answering.join("; ")
     )]
     MembersAnswer {
         /// Who answers, and where.
@@ -167,7 +167,7 @@ impl Survivor {
         }
         let address = address.or(own.map(|member| member.address.as_str())).ok_or_else(|| {
             let reason = format!(
-                "node {} is in the membership no more, so its address is not known: give the one at which others will \
+                "node {} is no longer in the membership, so its address is not known: give the one at which others will \
                  find it", self.id
             );
             RecoveryError::Address { reason }

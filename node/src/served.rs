@@ -97,7 +97,7 @@ async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
     let mut body = Limited::new(body, largest);
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = timeout(REST_WITHIN, rest).await;
-    let message = "this node answers only who sends its token, in the header `Authorization: Bearer TOKEN`; raft-kv \
+    let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; raft-kv \
                    sends the one in --token-file";
     let error = serde_json::json!({ "code": "unauthorized", "message": message });
     let mut answer = Response::new(Full::from(error.to_string()));
@@ -136,7 +136,7 @@ async fn take_order<C: NodeTypeConfig>(
                 Some(replica) => judge(&inner, &replica.raft, replica.group_id, &body).await,
                 None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
             },
-            Some(Err(group)) => Outcome::Refused(format!("a group has a number, and {group:?} is none")),
+            Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
         },
         None => Outcome::NotTaken("the node has ended".to_owned()),
     };

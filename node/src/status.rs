@@ -358,7 +358,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
             let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
             format!(
-                "node {} was removed from its cluster; ask one of {}. To have it back, let it join again with an empty \
+                "node {} was removed from its cluster; ask one of {}. To use it again, let it join again with an empty \
                  directory",
                 metrics.id,
                 addresses.join(", ")
@@ -386,7 +386,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             missing if missing.is_empty() => quorum,
             missing => {
                 format!(
-                    "{quorum}; {}. Start those nodes, or mend the way to them. If too many are lost for good, see \
+                    "{quorum}; {}. Start those nodes, or repair the network to them. If too many are lost for good, see \
                      docs/recovery.md",
                     missing.join("; ")
                 )
@@ -481,7 +481,9 @@ fn unfit(id: u64, misfit: Misfit) -> String {
             "its directory lacks entries that it had acknowledged, or holds others: it was set back to an older copy, or is damaged"
         }
         Misfit::LostVote => "its log is damaged, so it does not know for whom it voted last",
-        _ => "the leader knows it on another directory: this one is of an earlier cluster, or was replaced",
+        _ => {
+            "the leader knows it on another directory: this one belongs to an earlier cluster, or was replaced"
+        }
     };
     format!(
         "node {id} takes no part in its cluster, because {why}. Stop it, remove it from the cluster, and let it join again with an \

@@ -41,7 +41,7 @@ pub enum WriteError<C: RaftTypeConfig> {
         limit: u64,
     },
     /// Not proposed: it is larger than `max_proposal_bytes`.
-    #[error("the proposal has {size} bytes, the limit is {limit}: cut it up, or raise max_proposal_bytes")]
+    #[error("the proposal has {size} bytes, the limit is {limit}: split it, or raise max_proposal_bytes")]
     TooLarge {
         /// The size of its stored form, in bytes.
         size: u64,
@@ -87,11 +87,9 @@ impl std::fmt::Display for WriteLimit {
     /// Says what the bytes are waiting for, and what to do.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            WriteLimit::Memory => {
-                "are held by writes on their way; try again later, or raise memory_budget_bytes"
-            }
+            WriteLimit::Memory => "are held by pending writes; try again later, or raise memory_budget_bytes",
             WriteLimit::Uncommitted => {
-                "wait for a quorum to commit them; try again later, and see which followers are slow or away \
+                "wait for a quorum to commit them; try again later, and see which followers are slow or down \
                  (or raise max_uncommitted_bytes)"
             }
             WriteLimit::Unapplied => {

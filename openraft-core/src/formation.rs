@@ -352,7 +352,7 @@ impl<C: RaftTypeConfig> Formation<C> {
         }
         if *cluster_id != wanted {
             return Some(format!(
-                "the lists of nodes differ: yours makes the cluster {cluster_id}, this node is of {wanted}. Start \
+                "the lists of nodes differ: yours makes the cluster {cluster_id}, this node belongs to {wanted}. Start \
                  every node with the same list"
             ));
         }

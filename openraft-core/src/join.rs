@@ -170,8 +170,9 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         }
         let Some(cluster_id) = me.cluster_id.filter(|_| self.raft.is_initialized()) else {
             return JoinReply::NotNow {
-                reason: "it is in no cluster itself yet; somebody must form one, and only later nodes join"
-                    .to_owned(),
+                reason:
+                    "it is not in a cluster itself yet; form a cluster first, then let further nodes join"
+                        .to_owned(),
             };
         };
         if let Some(reason) = self.objection(&me, cluster_id, &request) {
@@ -291,7 +292,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 // This node led before it was removed or lost its directory, and the member does not know that yet. If
                 // this node asked itself, it would be refused for good.
                 Ok(Ok(JoinReply::AskLeader { node })) if node == self.node => {
-                    "a member still takes this node for the leader".to_owned()
+                    "a member still considers this node the leader".to_owned()
                 }
                 Ok(Ok(JoinReply::AskLeader { node })) => {
                     leader = Some(node);

@@ -172,7 +172,7 @@ impl<C: RaftTypeConfig> Source<C> {
             )))
         };
         if load.prev.next_index() != plan.entries.start {
-            return not_ours("the entry before the first one sent stands elsewhere");
+            return not_ours("the previous log id does not precede the first entry");
         }
         if load.last().is_some_and(|last| last.leader_id > self.leader_id)
             || load.prev.is_some_and(|prev| prev.leader_id > self.leader_id)

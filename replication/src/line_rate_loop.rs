@@ -76,7 +76,7 @@ async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     let (session, target) = (context.session, context.target);
     let task = AssertUnwindSafe(async move { state.run().await });
     if let Err(panic) = task.catch_unwind().await {
-        tracing::error!(session, %target, panic = panic_text(&*panic), "replication has panicked and begins anew");
+        tracing::error!(session, %target, panic = panic_text(&*panic), "replication has panicked and is restarted");
         env.sleep(PANIC_PAUSE).await;
         if outbox.put(ReplicationUpdate { ended: true, ..ReplicationUpdate::new(session, target) }) {
             wake();

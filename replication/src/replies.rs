@@ -140,7 +140,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             Disbelieved::Untruthful(error) => {
                 tracing::error!(
                     session = self.ctx.session, target = %self.ctx.target, %error,
-                    "a follower answered what cannot be true; it is probed anew"
+                    "a follower gave an impossible answer; probing its log again"
                 );
                 NetworkError::unreachable_because(self.ctx.target, error)
             }

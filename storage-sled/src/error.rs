@@ -86,7 +86,7 @@ pub enum OpenError {
         wanted: String,
     },
     /// The directory belongs to a node of another cluster.
-    #[error("{} belongs to cluster {found}, and this node is of cluster {wanted}: give the name it was created with, \
+    #[error("{} belongs to cluster {found}, and this node belongs to cluster {wanted}: give the name it was created with, \
              or another directory", dir.display())]
     OtherCluster {
         /// The directory.

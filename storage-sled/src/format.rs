@@ -32,7 +32,7 @@ const SNAPSHOT_CHUNK: u8 = 0x31;
 /// What is wrong with a stored value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Damage {
-    #[error("it is shorter than its own head")]
+    #[error("it is shorter than its header")]
     Short,
     #[error("its format {0} is newer than this version knows")]
     Newer(u8),

@@ -119,7 +119,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Whether a leader's message is meant for this store, and comes from a store that this node's membership allows.
     ///
-    /// A node that is in no cluster yet accepts the message too, and becomes a member through its entries: a leader
+    /// A node that is not in a cluster yet accepts the message too, and becomes a member through its entries: a leader
     /// that names this store has admitted it. A wiped node has a new store, which no leader names.
     pub(super) fn listens_to(&mut self, sender: &Envelope<NID>) -> bool {
         self.note_addressee(sender);

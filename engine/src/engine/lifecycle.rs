@@ -16,7 +16,7 @@ use crate::{
 const OWN_ENTRY_BYTES: u64 = 128;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Creates an engine from what the store has. With an empty [`RestartState`], the node is in no cluster yet.
+    /// Creates an engine from what the store has. With an empty [`RestartState`], the node is not in a cluster yet.
     ///
     /// Everything in `found` counts as durable. The node starts as a follower, whatever its vote is: a node never leads
     /// again under a vote that it had before a restart. It grants no votes until every promise that it may have given

@@ -91,7 +91,7 @@ fn is_believable<NID>(vote: &Vote<NID>) -> bool {
 /// The present role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerState {
-    /// Receives the log and does not vote, because it is in no voter set. Also a node that is in no cluster yet.
+    /// Receives the log and does not vote, because it is in no voter set. Also a node that is not in a cluster yet.
     Learner,
     /// A voter that follows a leader, or waits for one.
     Follower,

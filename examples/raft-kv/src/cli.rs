@@ -336,14 +336,14 @@ impl ServeOptions {
         match &self.cluster {
             Some(cluster) if cluster.address(self.id).is_none() => {
                 return Err(Failure::Usage(format!(
-                    "--id {} is not in --cluster {cluster}; list this node with its address there, or give the id that \
-                     is",
+                    "--id {} is not in --cluster {cluster}; list this node with its address there, or give an id from \
+                     the list",
                     self.id
                 )));
             }
             None if is_wildcard(self.address()) => {
                 return Err(Failure::Usage(format!(
-                    "nobody can reach this node at {}; give --advertise HOST:PORT, the address by which the others do",
+                    "nobody can reach this node at {}; give --advertise HOST:PORT, the address at which the others reach it",
                     self.address()
                 )));
             }

@@ -46,7 +46,10 @@ impl Flags {
         let own = self.peers().find(|(id, _)| *id == self.id);
         own.map(|(_, address)| address).ok_or_else(|| {
             let count = self.cluster.len();
-            format!("--id {} is no position in --cluster, which has {count} URLs and counts from 1", self.id)
+            format!(
+                "--id {} is not a position in --cluster, which has {count} URLs and counts from 1",
+                self.id
+            )
         })
     }
 
@@ -75,7 +78,9 @@ pub(crate) fn parse_url(url: &str) -> Result<String, String> {
                 && port.parse().is_ok_and(|port: u16| port > 0)
         })
     });
-    valid.map(str::to_owned).ok_or_else(|| format!("{url:?} is no URL of a peer: write http://HOST:PORT"))
+    valid
+        .map(str::to_owned)
+        .ok_or_else(|| format!("{url:?} is not the URL of a peer: write http://HOST:PORT"))
 }
 
 #[cfg(test)]

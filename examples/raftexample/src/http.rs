@@ -44,7 +44,7 @@ impl From<ReadError> for Failure {
             }
             ReadError::NoMember { reason } => {
                 format!(
-                    "this node is no member of its cluster: {reason}; ?consistency=stale reads what it has"
+                    "this node is not a member of its cluster: {reason}; ?consistency=stale reads what it has"
                 )
             }
             error => error.to_string(),
@@ -165,8 +165,9 @@ async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, Failure> {
 fn id_of(uri: &Uri) -> Result<u64, Failure> {
     match uri.path().trim_start_matches('/').parse() {
         Ok(id) if id > 0 => Ok(id),
-        _ => {
-            Err(bad_request(format!("{} is no node: give its id, a number from 1 on, as in /4", uri.path())))
-        }
+        _ => Err(bad_request(format!(
+            "{} is not a node: give its id, a number from 1 on, as in /4",
+            uri.path()
+        ))),
     }
 }

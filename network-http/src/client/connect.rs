@@ -143,7 +143,7 @@ where
 /// The error if an HTTP/2 server answers that is not a node.
 pub(crate) fn another_server(target: &str, status: StatusCode, path: &str) -> NetworkError {
     let reason = format!(
-        "another HTTP server listens there, no node: it answered {status} to {path}; correct the address, or stop that \
+        "another HTTP server listens there, not a node: it answered {status} to {path}; correct the address, or stop that \
          server"
     );
     NetworkError::unreachable_because(target, reason)

@@ -54,7 +54,7 @@ impl Connections {
 
 /// The error if a peer of an earlier release does not know the path of a request.
 const UNKNOWN_PATH: &str =
-    "its program is of an earlier release, which does not know this request: run the newer release there";
+    "it runs an earlier release, which does not know this request: run the newer release there";
 
 impl PlainRequest<'_> {
     /// Sends the request on a connection of `connections` or a new one, and returns the answer.

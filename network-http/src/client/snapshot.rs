@@ -69,7 +69,7 @@ pub(crate) async fn offer<C: RaftTypeConfig>(
                 tracing::debug!(
                     target = peer.route.name,
                     ?pause,
-                    "the peer has no place for a snapshot; asking again later"
+                    "the peer cannot receive a snapshot now; asking again later"
                 );
             }
             Err(failure) => return Err(failure.error()),

@@ -42,8 +42,7 @@ use crate::wire::{
 };
 
 /// The error of a node that requires TLS, for connections in plain text. It needs no escaping in JSON.
-const ONLY_TLS: &str =
-    "it takes only connections with TLS: connect with a certificate that its CA has signed";
+const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate that its CA has signed";
 
 /// How many requests may be under way on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
@@ -347,7 +346,7 @@ async fn help<C: RaftTypeConfig>(
         (Err(Refusal { reason, lasting: true }), _) => Err(ServerError::Refused(reason)),
         (Err(Refusal { reason, .. }), _) => Err(ServerError::Stopped(reason)),
         (Ok(peer), _) if !handshake::may_speak(peer, group, from) => {
-            Err(ServerError::Refused(format!("the request is of {from}, but its sender is {peer}")))
+            Err(ServerError::Refused(format!("the request names {from}, but its sender is {peer}")))
         }
         (Ok(_), Some(core)) => Ok(core),
         (Ok(_), None) => Err(ServerError::Stopped(format!("it has no replica of the group {group} yet"))),
@@ -395,7 +394,7 @@ fn requires_tls(path: &str) -> http::Result<Response<FrameBody>> {
 /// its clients know that nothing was done.
 fn full(max: usize) -> http::Result<Response<FrameBody>> {
     let message =
-        format!("this node has {max} connections, as many as it may: ask another node, or this one later");
+        format!("this node has {max} connections, which is its limit: ask another node, or this one later");
     let body = format!("{{\"code\":\"not_ready\",\"message\":\"{message}\"}}");
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header(RETRY_AFTER, "1");
     response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)))
@@ -425,7 +424,7 @@ async fn read<C: RaftTypeConfig, Q: DeserializeOwned>(
         .map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the request did not arrive in time\n".to_owned()))?
         .map_err(|e| bad(format!("the request cannot be read: {e}\n")))?
         .to_bytes();
-    codec::decode_value(&bytes).map_err(|e| bad(format!("this is no request to {what} a cluster: {e}\n")))
+    codec::decode_value(&bytes).map_err(|e| bad(format!("this is not a request to {what} a cluster: {e}\n")))
 }
 
 fn answer<A: Serialize>(reply: &A) -> FrameBody {

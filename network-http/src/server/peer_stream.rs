@@ -107,7 +107,10 @@ impl<C: RaftTypeConfig> PeerStream<C> {
         if handshake::may_speak(self.peer, group, stated) {
             return Ok(());
         }
-        Err(StreamEnd::Bad(format!("a message states that {stated} sent it, but {} shook hands", self.peer)))
+        Err(StreamEnd::Bad(format!(
+            "a message states that {stated} sent it, but the connection belongs to {}",
+            self.peer
+        )))
     }
 }
 

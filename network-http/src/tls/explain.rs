@@ -82,7 +82,7 @@ pub(super) fn handshake(error: &io::Error) -> String {
 fn alert_received(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
     let why = match alert {
-        Alert::UnknownCA | Alert::DecryptError => "it trusts another CA than the one that has signed it",
+        Alert::UnknownCA | Alert::DecryptError => "it does not trust the CA that signed it",
         Alert::CertificateExpired => "it has expired, or is not valid yet",
         Alert::CertificateRequired => return "it requires a certificate, and none was shown".to_owned(),
         Alert::BadCertificate

@@ -92,7 +92,7 @@ impl Tls {
             Ok(Err(error)) => error,
             Err(_) => {
                 return Err(DialError::Tls(format!(
-                    "no TLS handshake came about within {}",
+                    "no TLS handshake was completed within {}",
                     HumanTime(within)
                 )));
             }

@@ -262,7 +262,7 @@ impl Contents {
         for certificate in certificates(&files.ca, ca)? {
             roots.add(certificate).map_err(|error| {
                 TlsError(format!(
-                    "{} contains a certificate that is none of a CA: {error}",
+                    "{} contains a certificate that is not a CA certificate: {error}",
                     files.ca.display()
                 ))
             })?;

@@ -17,7 +17,7 @@ pub(crate) struct Shown(pub(super) Option<CertificateDer<'static>>);
 pub(crate) fn node_name(node_id: &impl fmt::Display, cluster: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(format!("node-{node_id}.{cluster}")).map_err(|_| {
         format!(
-            "certificates cannot be bound to nodes of the cluster {cluster:?}: its name is no part of a DNS name; use letters, \
+            "certificates cannot be bound to nodes of the cluster {cluster:?}: its name is not valid in a DNS name; use letters, \
              digits and hyphens"
         )
     })
@@ -40,7 +40,7 @@ impl Shown {
             ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, &name));
         fits.map_err(|_| {
             format!(
-                "{whose} certificate is not that of node {node_id}: it has not the DNS name {}",
+                "{whose} certificate is not that of node {node_id}: it lacks the DNS name {}",
                 name.to_str()
             )
         })

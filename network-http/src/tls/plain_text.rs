@@ -46,7 +46,7 @@ impl PlainText {
                 let from = newest.map(|ip| ip.to_string());
                 tracing::info!(
                     from,
-                    "some still connect in plain text: with TLS required, they would be refused"
+                    "some peers or clients still connect in plain text: with TLS required, they would be refused"
                 );
             }
             Some((false, _)) => tracing::info!("nobody connects in plain text now: TLS can be required"),

@@ -74,8 +74,8 @@ async fn every_wrong_certificate_of_a_client_is_refused_and_both_sides_say_why()
     let server = open(ca.sign("server", &[HOST]));
     let foreign = Files { ca: ca.file(), ..other.sign("foreign", &[HOST]) };
     let table = [
-        (unchecked(foreign), "was not signed by the CA", "it trusts another CA"),
-        (unchecked(ca.self_signed("alone", &[HOST])), "was not signed by the CA", "it trusts another CA"),
+        (unchecked(foreign), "was not signed by the CA", "it does not trust the CA"),
+        (unchecked(ca.self_signed("alone", &[HOST])), "was not signed by the CA", "it does not trust the CA"),
         (unchecked(ca.sign_expired("old", &[HOST])), "its certificate expired", "it has expired"),
     ];
     for (client, server_says, client_says) in table {

@@ -94,7 +94,7 @@ async fn a_node_that_requires_tls_says_so_to_nodes_and_clients_in_plain_text() {
     let ca = Ca::new();
     let node = node(2, Some(node_tls(&ca, 2))).await;
     let network = network(1, None);
-    let words = "it takes only connections with TLS";
+    let words = "it accepts only TLS connections";
     let error = soon(peer(&network, 2, node.addr).heartbeat(heartbeat(1), LONG)).await.unwrap_err();
     assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason.contains(words)), "{error}");
     let request =
@@ -127,13 +127,13 @@ async fn on_request_the_certificate_of_another_node_is_refused_on_both_sides() {
     };
     connect(1, 2).await.unwrap();
     let error = connect(3, 2).await.unwrap_err();
-    let words = "your certificate is not that of node 1: it has not the DNS name node-1.test";
+    let words = "your certificate is not that of node 1: it lacks the DNS name node-1.test";
     assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason == words), "{error}");
 
     let wrong = self::node(2, Some(node_tls(&ca, 3))).await;
     let network = network(1, Some(node_tls(&ca, 1).node_names()));
     let error = soon(peer(&network, 2, wrong.addr).heartbeat(heartbeat(1), LONG)).await.unwrap_err();
-    let words = "its certificate is not that of node 2: it has not the DNS name node-2.test";
+    let words = "its certificate is not that of node 2: it lacks the DNS name node-2.test";
     assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason == words), "{error}");
 
     let request =

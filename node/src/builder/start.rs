@@ -42,8 +42,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         if !check::is_exact_in_json(id) {
             tracing::warn!(
                 id,
-                "many programs round numbers in JSON above 9007199254740992: with a smaller id, scripts cannot take this node \
-                 for another"
+                "many programs round numbers in JSON above 9007199254740992: with a smaller id, scripts cannot confuse this node \
+                 with another"
             );
         }
         let own = list.get(&id).map(|node| node.addr.clone());
@@ -236,12 +236,12 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 /// Describes who may use the node, for the log.
 fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
     match (tls.map(Tls::present_mode), token) {
-        (Some(TlsMode::Require), false) => "only who has a certificate of the CA can use this node",
+        (Some(TlsMode::Require), false) => "only holders of a certificate of the CA can use this node",
         (Some(TlsMode::Require), true) => {
-            "only who has a certificate of the CA and the token can use this node"
+            "only holders of a certificate of the CA and the token can use this node"
         }
         (_, true) => {
-            "only who has the token can read and change the data and the members; but plain text is taken: whoever reaches \
+            "only holders of the token can read and change the data and the members; but plain text is accepted: whoever reaches \
              this address can take part as a node, and whoever can read the network can read the token"
         }
         (None, false) => {
@@ -249,7 +249,7 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
              take part as a node"
         }
         (Some(TlsMode::Accept | TlsMode::Prefer), false) => {
-            "plain text is still taken beside TLS: until it is refused, whoever reaches this address can read and change \
+            "plain text is still accepted besides TLS: until it is refused, whoever reaches this address can read and change \
              the data and the members, and take part as a node"
         }
     }

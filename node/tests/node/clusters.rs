@@ -161,7 +161,7 @@ async fn a_snapshot_that_does_not_restore_is_an_error_with_its_remedy() {
     OLD_WORD_IS_FORGOTTEN.store(true, Ordering::Relaxed);
     let Err(error) = start::<Words>(dir.path(), 1, &cluster).await else { panic!("it started") };
     let words = error.to_string();
-    assert!(words.contains("an unknown format") && words.contains("mend restore"), "{words}");
+    assert!(words.contains("an unknown format") && words.contains("fix restore"), "{words}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -58,7 +58,7 @@ fn announce<C: RaftTypeConfig>(before: &RaftMetrics<C>, now: &RaftMetrics<C>) {
         (ServerState::Leader, _) => tracing::info!(%id, %vote, "leads"),
         (ServerState::Candidate, _) => tracing::info!(%id, %vote, "campaigns"),
         (ServerState::PreCandidate, _) => {
-            tracing::info!(%id, %vote, "knows no leader, asks whether it would win")
+            tracing::info!(%id, %vote, "knows no leader, starts a pre-vote")
         }
         (_, Some(leader)) => tracing::info!(%id, %leader, %vote, "follows"),
         (_, None) => tracing::info!(%id, %vote, "has no leader"),

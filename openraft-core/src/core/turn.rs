@@ -339,7 +339,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.handle_replication_ended(target, session);
         }
         if update.unreadable {
-            tracing::warn!(id = %self.me.node_id, %target, "another voter is to lead: this log lacks what a follower needs");
+            tracing::warn!(id = %self.me.node_id, %target, "transferring leadership: this log lacks what a follower needs");
             // If no voter can take over, this node remains the leader.
             self.engine.transfer_leader(now, NOBODY, None);
         }

@@ -202,7 +202,7 @@ impl Upgrade<'_> {
         let mut command = Command::new(&self.settings.to);
         let endpoints = self.cluster.endpoints();
         match shell::output(command.args(["get", "key", "--timeout-ms", "2000", "--endpoints", &endpoints])) {
-            Err(words) if words.contains("it takes only connections with TLS") => {
+            Err(words) if words.contains("it accepts only TLS connections") => {
                 println!("no plain text: {}", words.trim());
             }
             answer => self.cluster.defect(format!("a client in plain text was not turned away: {answer:?}")),

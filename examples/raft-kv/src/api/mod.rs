@@ -74,7 +74,7 @@ async fn unknown_route(method: Method, uri: Uri) -> ApiError {
     ApiError::new(
         ErrorCode::UnknownRoute,
         format!(
-            "there is no {method} {}; there are /v1/kv/KEY, /v1/keys, /v1/status, /v1/export, \
+            "there is no {method} {}; the routes are /v1/kv/KEY, /v1/keys, /v1/status, /v1/export, \
              /v1/members/ID, /v1/transfer-leader, /v1/raise-version, /v1/snapshot, /metrics, /healthz and /readyz",
             uri.path()
         ),
@@ -106,8 +106,8 @@ impl ReadQuery {
             ApiError::new(
                 ErrorCode::BadQuery,
                 format!(
-                    "the query `{}` is not understood; there is ?consistency=linearizable, the default, \
-                     ?consistency=lease, ?consistency=follower and ?consistency=stale",
+                    "the query `{}` is not understood; use ?consistency=linearizable, the default, \
+                     ?consistency=lease, ?consistency=follower or ?consistency=stale",
                     uri.query().unwrap_or_default()
                 ),
             )
@@ -128,7 +128,7 @@ impl WriteQuery {
         axum::extract::Query::<WriteQuery>::try_from_uri(uri).map(|query| query.0).map_err(|_| {
             let query = uri.query().unwrap_or_default();
             let message = format!(
-                "the query `{query}` is not understood; there is ?if_version=VERSION, where 0 stands for no value"
+                "the query `{query}` is not understood; use ?if_version=VERSION, where 0 stands for no value"
             );
             ApiError::new(ErrorCode::BadQuery, message)
         })

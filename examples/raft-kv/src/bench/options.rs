@@ -59,7 +59,7 @@ impl BenchOptions {
     pub(super) fn validate(&self) -> Result<(), Failure> {
         if self.history.is_some() && self.value_size < MIN_VALUE_BYTES {
             return Err(Failure::Usage(format!(
-                "--history needs values that are told apart: give --value-size {MIN_VALUE_BYTES} or more, not {}",
+                "--history needs distinct values: give --value-size {MIN_VALUE_BYTES} or more, not {}",
                 self.value_size
             )));
         }

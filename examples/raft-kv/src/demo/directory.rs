@@ -38,7 +38,7 @@ impl DemoDirectory {
             && recorded != wanted
         {
             return Err(Failure::error(format!(
-                "{shown} holds the data of a demo on base port {recorded}, not {wanted}; leave --base-port away or give \
+                "{shown} holds the data of a demo on base port {recorded}, not {wanted}; omit --base-port or give \
                  {recorded} to continue with it, or give another --dir"
             )));
         }

@@ -1,4 +1,4 @@
-//! A cluster with TLS, which only who has a certificate of its CA can use; and one with a token.
+//! A cluster with TLS, which only holders of a certificate of its CA can use; and one with a token.
 
 use std::fs;
 use std::process::Output;
@@ -35,7 +35,7 @@ fn with_certificates_every_command_works_and_without_one_none_does_also_after_a_
     stdout_of(&client(&cluster, &admin, &["bench", "--seconds", "1", "--clients", "2"]));
 
     let plain = cluster.client("get", &["city", "--timeout-ms", "1000"]);
-    assert_refused(&plain, 1, &["it takes only connections with TLS"]);
+    assert_refused(&plain, 1, &["it accepts only TLS connections"]);
     let stranger = next.sign("stranger", &[]);
     let foreign = client(&cluster, &stranger, &["get", "city", "--timeout-ms", "1000"]);
     assert_refused(&foreign, 1, &["its certificate was not signed by the CA"]);
@@ -82,7 +82,7 @@ fn with_a_token_every_node_takes_what_clients_send_and_without_it_none_does() {
         }
     }
     let refused = cluster.client("put", &["city", "Antwerp", "--timeout-ms", "1000"]);
-    assert_refused(&refused, 1, &["this node answers only who sends its token", "--token-file"]);
+    assert_refused(&refused, 1, &["this node requires its token", "--token-file"]);
     let status = cluster.client("status", &[]);
     assert_refused(&status, 1, &["no endpoint answers"]);
     assert_eq!(stdout_of(&cluster.client("get", &["--token-file", &file, "city"])), "Bruges\n");

@@ -27,7 +27,10 @@ fn the_last_node_becomes_a_new_cluster_with_everything_that_it_holds() {
     cluster.kill(1);
     let second = cluster.data(2);
     let several = run(&["recover", last, second.to_str().unwrap()]);
-    assert!(stdout_of(&several).contains(&format!("No other holds more than {last}")), "{several:?}");
+    assert!(
+        stdout_of(&several).contains(&format!("No other directory holds more than {last}")),
+        "{several:?}"
+    );
     let both = run(&["recover", last, second.to_str().unwrap(), "--new-cluster"]);
     assert_refused(&both, 2, &["takes one directory"]);
     stdout_of(&run(&["recover", last, "--new-cluster"]));

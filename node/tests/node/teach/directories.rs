@@ -32,7 +32,7 @@ async fn a_directory_of_a_cluster_of_another_name_is_refused() {
     let first = node::<Words>(dir.path(), 1).cluster(list.clone()).start().await.unwrap();
     end([first]).await;
     let renamed = node::<Words>(dir.path(), 1).name("shop").cluster(list);
-    refusal(renamed, "belongs to cluster …, and this node is of cluster …: give the name").await;
+    refusal(renamed, "belongs to cluster …, and this node belongs to cluster …: give the name").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -76,7 +76,7 @@ async fn a_cluster_with_certificates_bound_to_its_nodes_forms_grows_and_takes_wr
 async fn a_node_in_plain_text_is_told_that_the_others_require_tls() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let (address, member) = alone(dir.path(), |host| Some(open(ca.sign("one", &[host])))).await;
-    let row = "it takes only connections with TLS: connect with a certificate that its CA has signed";
+    let row = "it accepts only TLS connections: connect with a certificate that its CA has signed";
     joiner_says(dir.path(), &address, None, row).await;
     let accepts = open(ca.sign("two", &[host(&address)])).mode(TlsMode::Accept);
     joiner_says(dir.path(), &address, Some(accepts), row).await;
@@ -97,7 +97,7 @@ async fn a_cluster_in_which_one_node_requires_tls_too_early_says_why_the_others_
     end([second, first]).await;
     let (first, second) = (start(1, TlsMode::Require).await, start(2, TlsMode::Accept).await);
     soon(first.ready()).await.unwrap();
-    let row = "the leader … takes only connections with TLS, and this node connects in plain text";
+    let row = "the leader … accepts only TLS connections, and this node connects in plain text";
     why_not_written(&second, word, row).await;
     end([second, first]).await;
 }
@@ -131,7 +131,7 @@ async fn certificates_of_another_ca_are_refused_whichever_side_has_them() {
     let both = dir.path().join("both.pem");
     let pem = |file| std::fs::read_to_string(file).unwrap();
     std::fs::write(&both, pem(ca.file()) + &pem(other.file())).unwrap();
-    let row = "it refuses the certificate of this side: it trusts another CA than the one that has signed it";
+    let row = "it refuses the certificate of this side: it does not trust the CA that signed it";
     joiner_says(dir.path(), &address, Some(open(Files { ca: both, ..foreign })), row).await;
     end([member]).await;
 }
@@ -141,7 +141,7 @@ async fn the_certificate_of_another_node_is_refused_where_nodes_are_bound_to_the
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let bound = |host: &str| open(ca.sign("one", &[host, "node-1.openraft"])).node_names();
     let (address, member) = alone(dir.path(), |host| Some(bound(host))).await;
-    let row = "your certificate is not that of node …: it has not the DNS name …";
+    let row = "your certificate is not that of node …: it lacks the DNS name …";
     // It is refused for good.
     let builder =
         node::<Words>(dir.path(), 2).join([address.clone()]).listen(format!("{}:0", host(&address)));
@@ -164,7 +164,7 @@ async fn a_node_passes_writes_on_with_its_token_and_says_if_the_leader_has_anoth
     let second = start(2, "another-one-by-mistake").await;
     soon(second.ready()).await.unwrap();
     lead(&first, &second).await;
-    let row = "the leader … refuses the orders of this node: both need the same token";
+    let row = "the leader … refuses the requests of this node: both need the same token";
     why_not_written(&second, word, row).await;
     end([second]).await;
 
@@ -182,7 +182,7 @@ async fn a_cluster_whose_name_is_no_dns_name_cannot_bind_certificates_to_nodes()
     let builder = node::<Words>(dir.path(), 1).name("our shop").cluster(addresses(1)).tls(tls);
     refusal(
         builder,
-        "certificates cannot be bound to nodes of the cluster …: its name is no part of a DNS name",
+        "certificates cannot be bound to nodes of the cluster …: its name is not valid in a DNS name",
     )
     .await;
 }

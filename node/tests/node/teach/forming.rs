@@ -53,7 +53,7 @@ async fn another_http_server_at_the_address_is_told_apart() {
     let address = listener.local_addr().unwrap().to_string();
     let server = tokio::spawn(async { openraft_node::axum::serve(listener, Router::<()>::new()).await });
     let node = first_of(&dir, &address).await;
-    why_not_written(&node, word, "another HTTP server listens there, no node: it answered …").await;
+    why_not_written(&node, word, "another HTTP server listens there, not a node: it answered …").await;
     server.abort();
     end([node]).await;
 }

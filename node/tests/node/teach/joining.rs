@@ -34,7 +34,7 @@ async fn a_member_that_is_in_no_cluster_itself_says_so() {
     let (own, nowhere) = (free.next().unwrap(), free.next().unwrap());
     let other = node::<Words>(dir.path(), 1).join([nowhere]).listen(own.clone()).start().await.unwrap();
     let joiner = node::<Words>(dir.path(), 2).join([own]).listen("127.0.0.1:0").start().await.unwrap();
-    let row = "it is in no cluster itself yet; somebody must form one, and only later nodes join";
+    let row = "it is not in a cluster itself yet; form a cluster first, then let further nodes join";
     why_not_written(&joiner, word, row).await;
     end([other, joiner]).await;
 }
@@ -85,7 +85,7 @@ async fn a_node_that_was_removed_and_is_started_again_says_so() {
     let removed = node::<Words>(dir.path(), 3).cluster(list).start().await.unwrap();
     // Until the others tell it of its removal, it acts as a member and forwards writes.
     soon(removed.raft().metrics().wait_for(|metrics| metrics.removed)).await.unwrap();
-    let row = "was removed from its cluster; ask one of …. To have it back, let it join again with an empty directory";
+    let row = "was removed from its cluster; ask one of …. To use it again, let it join again with an empty directory";
     why_not_written(&removed, word, row).await;
     end(nodes.into_iter().chain([removed])).await;
 }

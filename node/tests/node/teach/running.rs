@@ -59,7 +59,7 @@ async fn a_command_beyond_the_limit_is_refused_at_once_on_every_node() {
         };
         explained(
             &error.to_string(),
-            "the proposal has … bytes, the limit is …: cut it up, or raise max_proposal_bytes",
+            "the proposal has … bytes, the limit is …: split it, or raise max_proposal_bytes",
         );
     }
     end(nodes).await;
@@ -103,7 +103,7 @@ async fn a_command_type_that_postcard_cannot_read_back_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
     let (_, nodes) = cluster::<Loose>(dir.path(), 2).await;
     for node in &nodes {
-        let row = "a value of type … does not decode from what it was encoded to (…). It travels and is kept in postcard";
+        let row = "a value of type … does not decode from what it was encoded to (…). It is sent and stored in postcard";
         let words = why_not_written(node, || LooseCommand::Vague(Vague::Add(1)), row).await;
         assert!(words.contains("LooseCommand") && words.contains("#[serde(untagged)]"), "{words}");
     }

@@ -99,7 +99,7 @@ async fn a_port_that_is_taken_and_an_address_of_another_machine_are_refused() {
     refusal(builder.cluster(list), "cannot listen on …; stop what listens there").await;
     let (_dir, builder) = any();
     let elsewhere = builder.cluster([(1, "192.0.2.1:7000")]);
-    refusal(elsewhere, "cannot listen on …; that is no address of this machine").await;
+    refusal(elsewhere, "cannot listen on …; that is not an address of this machine").await;
 }
 
 #[tokio::test]

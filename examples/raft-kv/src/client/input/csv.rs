@@ -22,7 +22,7 @@ struct Columns {
 const UNNAMED: Columns = Columns { key: 0, value: 1, all: 2, named: false };
 
 const NO_HEADER: &str = "there is no header `key,value`; the first line is imported as a pair";
-const LATE_HEADER: &str = "the header must be the first line; take out what stands above it";
+const LATE_HEADER: &str = "the header must be the first line; remove the lines above it";
 const TITLE: &str = "there is no header `key,value`, and this line has no value; take it out if it is a title, or write the \
                      header above it";
 
@@ -136,7 +136,7 @@ fn pair(record: &StringRecord, columns: Columns) -> Result<(&str, &str), String>
     };
     if record.iter().skip(columns.all).any(|field| !field.is_empty()) {
         return Err(format!(
-            "there are {} columns and not {}; a field with a separator in it must stand in quotes",
+            "there are {} columns and not {}; a field with a separator in it must be quoted",
             record.len(),
             columns.all
         ));

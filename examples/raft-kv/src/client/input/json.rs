@@ -45,7 +45,10 @@ fn not_json(error: &serde_json::Error) -> String {
 
 fn add(input: &mut Input, object: &RawValue) -> Result<(), String> {
     if !object.get().starts_with('{') {
-        return Err(format!("{} stands where an object must, such as {{\"city\": \"Oslo\"}}", kind(object)));
+        return Err(format!(
+            "{} is there instead of an object, such as {{\"city\": \"Oslo\"}}",
+            kind(object)
+        ));
     }
     let object: Object<'_> = serde_json::from_str(object.get()).map_err(|error| not_json(&error))?;
     let named = |wanted: &str| object.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
@@ -72,12 +75,12 @@ fn check_repeated(input: &mut Input, object: &Object<'_>) -> Result<(), String> 
     let repeated = object.keys().filter(|name| input.pairs.contains_key(name.as_ref())).count();
     if repeated > 1 && repeated == object.len() {
         return Err(format!(
-            "{} stood above already, so that this looks like the rows of a table and not like pairs; write each pair as \
+            "{} appeared above already, so this looks like the rows of a table and not like pairs; write each pair as \
              {{\"key\": \"city\", \"value\": \"Oslo\"}}",
             names(object)
         ));
     }
-    let note = "a name that stands in several objects is imported once, with its last value";
+    let note = "a name that appears in several objects is imported once, with its last value";
     if repeated > 0 && input.notes.is_empty() {
         input.notes.push(note.to_owned());
     }

@@ -21,7 +21,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
             return parse_as(format, text);
         }
         let name = if format == InputFormat::Json { "JSON" } else { "the header of CSV" };
-        let reason = format!("this looks like {name}, and what stands above it does not; take that out");
+        let reason = format!("this looks like {name}, and the lines above it do not; remove them");
         return Err(LineError::new(number, reason));
     }
     if first.starts_with(b"Package:") && !has_tab(first) {

@@ -105,7 +105,7 @@ fn what_no_format_fits_is_refused_with_its_line_and_the_cause() {
         ("{\"a\": 1}\n{\"b\": ", 2, "this is not JSON: EOF"),
         ("{\"a\": 1}\n{\"b\": null}\n", 2, "`b` is null"),
         ("{\"a\": {\"b\": 1}}\n", 1, "`a` is an object"),
-        ("[{\"a\": 1},\n 7]\n", 2, "a number stands where an object must"),
+        ("[{\"a\": 1},\n 7]\n", 2, "a number is there instead of an object"),
         ("{\"a\": \"\\ud800\"}\n", 1, "this is not JSON: "),
         ("{\"key\": \"a\"}\n", 1, "must have both and nothing else"),
         ("{\"key\": \"a\", \"value\": 1, \"note\": 2}\n", 1, "this one has `key`, `note`, `value`"),
