@@ -1,13 +1,10 @@
-//! Sends the answers to many requests of one HTTP/2 connection together.
+//! Writes the frames of an HTTP/2 connection to its socket together.
 //!
-//! When a batch of writes is committed, the tasks of all its requests become ready at once. The first one with an answer
-//! wakes the task of the connection, and the runtime runs that task next. It would send this one answer alone, and a
+//! When a batch of writes is committed, all its requests get their answers at once. HTTP/2 would write most of them one by one, and a
 //! write to a socket costs as much as the rest of a small request.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
@@ -19,57 +16,22 @@ const HTTP2_PREFACE: &[u8] = b"PRI ";
 /// How many bytes wait at most for others to be written with them.
 const MAX_HELD_BYTES: usize = 16 * 1024;
 
-/// Counts the requests of a connection that have no answer yet.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Unanswered(Arc<AtomicUsize>);
-
-impl Unanswered {
-    /// Counts one more request until the returned value is dropped.
-    pub(crate) fn one_more(&self) -> OneUnanswered {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        OneUnanswered(self.clone())
-    }
-}
-
-pub(crate) struct OneUnanswered(Unanswered);
-
-impl Drop for OneUnanswered {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// A stream that lets the other ready tasks run once before HTTP/2 writes, if requests are counted that have no answer.
-/// HTTP/1.1 passes unchanged: it has one request at a time.
+/// A stream that holds the small writes of HTTP/2 until they are flushed. HTTP/1.1 passes unchanged: it has one request at a time.
 #[derive(Debug)]
 pub(crate) struct Gathering<S> {
     stream: S,
     /// Whether it is HTTP/2; `None` before the first byte.
     http2: Option<bool>,
     held: BytesMut,
-    unanswered: Unanswered,
-    /// Whether the other tasks have run since the last write.
-    waited: bool,
 }
 
 impl<S> Gathering<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self { stream, http2: None, held: BytesMut::new(), unanswered: Unanswered::default(), waited: false }
+        Self { stream, http2: None, held: BytesMut::new() }
     }
 
     pub(crate) fn get_ref(&self) -> &S {
         &self.stream
-    }
-
-    /// Where the server counts its requests.
-    pub(crate) fn unanswered(&self) -> Unanswered {
-        self.unanswered.clone()
-    }
-
-    /// Whether other tasks are to run before the next write.
-    fn waits(&mut self) -> bool {
-        let others = self.unanswered.0.load(Ordering::Relaxed) > 0;
-        others && !self.held.is_empty() && !std::mem::replace(&mut self.waited, true)
     }
 
     /// Notes the protocol, of which `bytes` are the first ones in one direction.
@@ -152,13 +114,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waits() {
-            // This puts the task behind all others that are ready.
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
         ready!(self.poll_write_held(cx))?;
-        self.waited = false;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -170,8 +126,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
     use proptest::prelude::*;
     use tokio::io::AsyncWriteExt;
 
@@ -215,20 +169,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn http2_writes_once_for_all_tasks_that_are_ready() {
+    async fn http2_writes_once_when_it_flushes() {
         let mut stream = Gathering::new(Narrow { most: usize::MAX, ..Narrow::default() });
         stream.write_all(b"PRI * HTTP/2.0").await.unwrap();
-        let another = stream.unanswered().one_more();
-        let first = poll_fn(|cx| Poll::Ready(Pin::new(&mut stream).poll_flush(cx))).await;
-        assert!(first.is_pending(), "another answer may come");
         stream.write_all(b", and more").await.unwrap();
         stream.flush().await.unwrap();
         assert_eq!(stream.get_ref().writes, [b"PRI * HTTP/2.0, and more"]);
-
-        drop(another);
-        stream.write_all(b"the last answer").await.unwrap();
-        let last = poll_fn(|cx| Poll::Ready(Pin::new(&mut stream).poll_flush(cx))).await;
-        assert!(last.is_ready(), "no other answer can come");
     }
 
     #[tokio::test]

@@ -9,9 +9,9 @@
 //! - `repair`: how a node asks for what is damaged on its own disk.
 //! - `transfers`: the limits for snapshots, and how far each of them is.
 //! - `client`: [`HttpNetwork`], and the three connections to each peer.
-//! - `server`: [`serve`], and one task for each stream of a peer.
+//! - `server`: [`serve`], and the streams of peers.
 //! - `tls`: [`Tls`], the certificates of both sides.
-//! - `gather`: sends the answers to many requests at once.
+//! - `one_task`: runs a connection and its streams in one task. `gather`: writes their frames to the socket together.
 //! - [`HttpOptions`] and [`ServerLimits`]: every time and size that can be set.
 //!
 //! # On the wire
@@ -60,6 +60,7 @@ mod gather;
 #[cfg(test)]
 mod golden;
 mod handshake;
+mod one_task;
 mod options;
 mod repair;
 mod server;

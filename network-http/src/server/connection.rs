@@ -8,12 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
 use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::{Method, Request, Response, StatusCode, Version};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use openraft_adapters::{
     FormReply, FormRequest, GroupReply, GroupRequest, JoinReply, JoinRequest, RaftTypeConfig, ServerError,
@@ -23,16 +25,17 @@ use openraft_engine::{ClusterVersion, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tower_service::Service;
 
 use super::places::ConnectionPlace;
+use super::requests::Requests;
 use super::{Node, Phase, peer_stream, reached};
 use crate::body::FrameBody;
 use crate::frame::Kind;
-use crate::gather::OneUnanswered;
 use crate::handshake::{self, Refusal};
 use crate::lock;
+use crate::one_task::OneTask;
 use crate::options::{HTTP2_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, ServerLimits};
 use crate::repair::{self, Answer, RepairRequest, Wanted};
 use crate::tls::{Connection, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
@@ -47,15 +50,37 @@ const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certific
 /// How many requests may be under way on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
 
+type BoxError = Box<dyn Error + Send + Sync>;
+/// The body of an answer of this crate, or of the application.
+type AnyBody = Either<FrameBody, UnsyncBoxBody<Bytes, Failed>>;
+type Answered = Result<Response<AnyBody>, Failed>;
+/// Answers the requests of one connection.
+type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Answered> + Send>;
+
+/// Any error of a handler. With a bare [`BoxError`], the compiler cannot prove that a connection is `Send`.
+struct Failed(BoxError);
+
+impl Failed {
+    fn of(error: impl Into<BoxError>) -> Self {
+        Self(error.into())
+    }
+}
+
+impl From<Failed> for BoxError {
+    fn from(failed: Failed) -> Self {
+        failed.0
+    }
+}
+
 /// What the requests of a connection need to know about it.
 pub(super) struct Origin {
     /// The address of the other end.
     pub(super) remote: SocketAddr,
+    /// The task of the connection.
+    pub(super) task: OneTask,
     /// Held while the connection serves clients: when the server stops, it waits for them. A peer's connection drops
     /// it, so that the stop does not wait for peers.
     busy: Mutex<Option<mpsc::Sender<()>>>,
-    /// Whether there was a request on this connection.
-    used: AtomicBool,
     place: Arc<ConnectionPlace>,
     /// Tells a connection of HTTP/2 to end after its present requests.
     refused: Notify,
@@ -91,9 +116,9 @@ pub(super) async fn run<C, S, B>(
     C: RaftTypeConfig,
     S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
     S::Future: Send,
-    S::Error: Into<Box<dyn Error + Send + Sync>>,
+    S::Error: Into<BoxError>,
     B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn Error + Send + Sync>>,
+    B::Error: Into<BoxError>,
 {
     let Ok(remote) = stream.peer_addr() else { return };
     let _ = stream.set_nodelay(true);
@@ -106,32 +131,59 @@ pub(super) async fn run<C, S, B>(
     };
     let plain_text = node.tls.as_ref().filter(|_| stream.shown().is_none());
     let _in_plain_text = plain_text.map(|tls| tls.in_plain_text(remote.ip()));
+    let (task, connection_and_requests) = OneTask::new();
     let origin = Arc::new(Origin {
         remote,
+        task,
         busy: Mutex::new(Some(busy)),
-        used: AtomicBool::new(false),
         place,
         refused: Notify::new(),
         shown: stream.shown().cloned(),
     });
-    let (service_node, service_origin) = (node.clone(), origin.clone());
-    let unanswered = stream.unanswered();
+    let (limits, phase, of_requests) = (node.limits.clone(), node.phase.clone(), origin.clone());
+    let handler = move |request| handle(request, node.clone(), app.clone(), of_requests.clone()).boxed();
+    start(stream, Box::new(handler), limits, phase, origin);
+    connection_and_requests.await;
+}
+
+/// Adds the connection to its task. Nothing here is generic, so hyper's server is compiled once for all applications.
+fn start(
+    stream: Connection,
+    handler: Handler,
+    limits: ServerLimits,
+    phase: watch::Receiver<Phase>,
+    origin: Arc<Origin>,
+) {
+    origin.task.clone().add(Box::pin(serve(stream, handler, limits, phase, origin)));
+}
+
+async fn serve(
+    stream: Connection,
+    handler: Handler,
+    limits: ServerLimits,
+    phase: watch::Receiver<Phase>,
+    origin: Arc<Origin>,
+) {
+    let (remote, used) = (origin.remote, &AtomicBool::new(false));
+    let requests = Requests::new(origin.task.clone());
+    let builder = builder(&limits, requests.clone());
     let service = service_fn(move |request: Request<Incoming>| {
-        service_origin.used.store(true, Ordering::Relaxed);
-        handle(request, service_node.clone(), app.clone(), service_origin.clone(), unanswered.one_more())
+        used.store(true, Ordering::Relaxed);
+        if StreamKind::from_path(request.uri().path()).is_some() {
+            requests.next_is_short();
+        }
+        handler(request)
     });
-    let builder = builder(&node.limits);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let patience = tokio::time::sleep(node.limits.header_timeout);
-    tokio::pin!(patience);
-    let draining = reached(node.phase.clone(), Phase::Draining);
-    tokio::pin!(draining);
+    let patience = tokio::time::sleep(limits.header_timeout);
+    let (draining, cut) = (reached(phase.clone(), Phase::Draining), reached(phase, Phase::Cut));
+    tokio::pin!(patience, draining, cut);
     let (mut told, mut checked) = (false, false);
     loop {
         tokio::select! {
             biased;
-            () = reached(node.phase.clone(), Phase::Cut) => return,
+            () = &mut cut => return,
             result = &mut connection => {
                 if let Err(error) = result {
                     tracing::debug!(%remote, error, "a connection ended");
@@ -152,7 +204,7 @@ pub(super) async fn run<C, S, B>(
             }
             () = &mut patience, if !checked => {
                 checked = true;
-                if !origin.used.load(Ordering::Relaxed) {
+                if !used.load(Ordering::Relaxed) {
                     tracing::debug!(%remote, "a connection without a request was closed");
                     return;
                 }
@@ -193,8 +245,8 @@ async fn accept<C: RaftTypeConfig>(
     }
 }
 
-fn builder(limits: &ServerLimits) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn builder(limits: &ServerLimits, requests: Requests) -> auto::Builder<Requests> {
+    let mut builder = auto::Builder::new(requests);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.header_timeout);
     builder
         .http2()
@@ -213,12 +265,13 @@ async fn handle<C, S, B>(
     node: Arc<Node<C>>,
     mut app: S,
     origin: Arc<Origin>,
-    _unanswered: OneUnanswered,
-) -> Result<Response<Either<FrameBody, B>>, Box<dyn Error + Send + Sync>>
+) -> Answered
 where
     C: RaftTypeConfig,
     S: Service<Request<Incoming>, Response = Response<B>>,
-    S::Error: Into<Box<dyn Error + Send + Sync>>,
+    S::Error: Into<BoxError>,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
 {
     let only_tls = node.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
     if only_tls && origin.shown.is_none() {
@@ -230,7 +283,7 @@ where
                 Response::new(Either::Left(FrameBody::fixed(frame)))
             }
             None => {
-                let response = requires_tls(request.uri().path())?;
+                let response = requires_tls(request.uri().path()).map_err(Failed::of)?;
                 Box::pin(turn_away(request, &node, &origin, response)).await
             }
         });
@@ -239,14 +292,15 @@ where
         if request.headers().contains_key(KNOWN_VERSION_HEADER) {
             origin.place.is_for_peer();
         } else if !origin.place.is_for_client() {
-            let response = full(origin.place.max())?;
+            let response = full(origin.place.max()).map_err(Failed::of)?;
             return Ok(Box::pin(turn_away(request, &node, &origin, response)).await);
         }
-        poll_fn(|cx| app.poll_ready(cx)).await.map_err(Into::into)?;
-        return Ok(app.call(request).await.map_err(Into::into)?.map(Either::Right));
+        poll_fn(|cx| app.poll_ready(cx)).await.map_err(Failed::of)?;
+        let response = app.call(request).await.map_err(Failed::of)?;
+        return Ok(response.map(|body| Either::Right(body.map_err(Failed::of).boxed_unsync())));
     }
     // In a box, because every request of a client would otherwise allocate and copy this large future too.
-    Ok(Box::pin(serve_peer(request, node, origin)).await?.map(Either::Left))
+    Ok(Box::pin(serve_peer(request, node, origin)).await.map_err(Failed::of)?.map(Either::Left))
 }
 
 /// Answers a request that only other nodes send.
@@ -359,12 +413,12 @@ async fn help<C: RaftTypeConfig>(
 }
 
 /// Answers a client that is not served, and ends its connection.
-async fn turn_away<C: RaftTypeConfig, B>(
+async fn turn_away<C: RaftTypeConfig>(
     request: Request<Incoming>,
     node: &Node<C>,
     origin: &Origin,
     mut response: Response<FrameBody>,
-) -> Response<Either<FrameBody, B>> {
+) -> Response<AnyBody> {
     let version = request.version();
     // If the connection closed with a part of the request unread, the client might not get the answer.
     let rest = Limited::new(request.into_body(), MAX_SMALL_FRAME_BYTES as usize).collect();

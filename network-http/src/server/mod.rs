@@ -2,6 +2,7 @@
 //!
 //! - this file: the parts of a server, how it accepts connections, and how it stops.
 //! - `connection`: one connection, and where each of its requests goes.
+//! - `requests`: in which task each request runs.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `cores`: the core of each group.
 //! - `peer_stream`: one stream of a peer, from the handshake to its end. After the handshake, `append`, `control` or
@@ -16,6 +17,7 @@ mod in_order;
 mod intake;
 mod peer_stream;
 mod places;
+mod requests;
 mod snapshot;
 
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::names::Shown;
-use crate::gather::{Gathering, Unanswered};
+use crate::gather::Gathering;
 
 /// A connection to another program, with or without TLS.
 #[derive(Debug)]
@@ -35,11 +35,6 @@ impl Connection {
             Either::Left(stream) => stream,
             Either::Right(stream) => stream.get_ref().0,
         }
-    }
-
-    /// Where the server counts its requests, so that their answers are sent together.
-    pub(crate) fn unanswered(&self) -> Unanswered {
-        self.stream.unanswered()
     }
 
     /// What the other side has shown of itself; `None` without TLS.
