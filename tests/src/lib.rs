@@ -6,7 +6,8 @@
 //! - [`upgrade`]: nodes of two releases in one cluster, replaced one by one under load. `bin/upgrade` runs it.
 //! - [`walk`]: README and guide, walked as a newcomer would. `bin/walk` does it from a fresh clone.
 //! - `tests/`: tests with clusters of real cores.
-//! - `openraft_simulation`, in `simulation/`: simulation, search and the check of histories.
+//! - `openraft_simulation`, in `simulation/`: the simulation. `openraft_checkers`, in `checkers/`: scenarios, the search and the
+//!   check of histories.
 
 pub mod brake;
 pub mod chaos;

@@ -313,6 +313,8 @@ fn build_together(
 ) -> Result<Executables, String> {
     let mut cargo = cargo(scratch, &scratch.target);
     cargo.args(["test", "--no-run", "--locked", "--message-format=json-render-diagnostics"]);
+    // Unlike the tests, the checks simulate many seeds.
+    cargo.args(["--config", "profile.test.package.openraft-simulation.opt-level=2"]);
     cargo.args(packages.iter().flat_map(|package| ["--package", package]));
     if programs.iter().any(|program| matches!(program.target, Target::Unit)) {
         cargo.arg("--lib");
