@@ -4,8 +4,6 @@
 //!
 //! The raw file is the floor: one thread writes the same bytes at once and syncs them, over blocks that exist already. `woken`
 //! is the same, but a task asks the thread for each write and waits for its answer, as it must with any log.
-//! `two of three` is the floor for three nodes on this disk: the task wakes three such threads, each with a file, and waits for the
-//! first thread and one other.
 //! `groups` are as many logs, each with writers of its own. A writer waits for its append before it makes the next one.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -17,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use openraft_adapters::engine::LogId;
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftLogStorage, flushed};
-use openraft_bench::raw_file::RawFile;
-use openraft_bench::usage;
+use openraft_bench::raw_file::{RawFile, RawLogs};
+use openraft_bench::{load, usage};
 use openraft_log_store::{LogOptions, LogStore};
 
 openraft_adapters::declare_raft_types!(
@@ -53,13 +51,13 @@ fn main() {
         Duration::from_secs_f64(arguments.next().map_or(2.0, |s| s.parse().expect("a number of seconds")));
     println!("entries/s (microseconds of processor time for one entry), medians of {ROUNDS}");
     println!(
-        "{:>6} {:>7} {:>7} {:>16} {:>16} {:>16} {:>16}",
-        "groups", "writers", "entries", "raw file", "woken", "log store", "two of three"
+        "{:>6} {:>7} {:>7} {:>16} {:>16} {:>16}",
+        "groups", "writers", "entries", "raw file", "woken", "log store"
     );
     for &load in LOADS {
-        let mut measured = [const { Vec::new() }; 4];
+        let mut measured = [const { Vec::new() }; 3];
         for _ in 0..ROUNDS {
-            for (measured, measure) in measured.iter_mut().zip([raw, woken, log_store, quorum]) {
+            for (measured, measure) in measured.iter_mut().zip([raw, woken, log_store]) {
                 let dir = parent.join(format!("log-bench-{}", std::process::id()));
                 std::fs::create_dir_all(&dir).expect("the directory can be created");
                 measured.push(measure(&dir, load, length));
@@ -71,9 +69,9 @@ fn main() {
             let (rate, cpu) = measured[measured.len() / 2];
             if rate > 0.0 { format!("{rate:.0} ({cpu:.1})") } else { "-".to_owned() }
         };
-        let [raw, woken, own, quorum] = measured.map(median);
+        let [raw, woken, own] = measured.map(median);
         println!(
-            "{:>6} {:>7} {:>7} {raw:>16} {woken:>16} {own:>16} {quorum:>16}",
+            "{:>6} {:>7} {:>7} {raw:>16} {woken:>16} {own:>16}",
             load.groups, load.writers, load.entries
         );
     }
@@ -89,100 +87,39 @@ fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
     )
 }
 
-/// Creates a raw file, and returns a function that appends as many bytes to it as one append of `load` has.
-fn raw_appends(path: &Path, load: Load) -> impl FnMut() + use<> {
-    let mut file = RawFile::create(path).expect("the file can be created");
-    let bytes = vec![7; encoded_bytes() * load.entries as usize];
-    move || file.append(&bytes).expect("the disk works")
-}
-
 /// One thread, one write and one sync for each append. Means nothing for several writers.
 fn raw(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);
     }
-    let mut append = raw_appends(&dir.join("raw"), load);
+    let mut file = RawFile::create(&dir.join("raw")).expect("the file can be created");
+    let bytes = vec![7; encoded_bytes(load)];
     timed(|| {
         let (began, mut done) = (Instant::now(), 0);
         while began.elapsed() < length {
-            append();
+            file.append(&bytes).expect("the disk works");
             done += load.entries;
         }
         done
     })
 }
 
-/// The same on a thread that a task wakes for each append.
+/// The same on a thread that tasks wake for their appends.
 fn woken(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
-    if load.writers > 1 {
-        return (0.0, 0.0);
-    }
-    let mut append = raw_appends(&dir.join("raw"), load);
-    let (ask, asked) = std::sync::mpsc::channel::<IoFlushed>();
-    let writer = std::thread::spawn(move || {
-        for io in asked {
-            append();
-            io.done(Ok(()));
-        }
-    });
-    let task = async move {
-        let (began, mut done) = (Instant::now(), 0);
-        while began.elapsed() < length {
-            let submit = |io| ask.send(io).expect("the thread waits");
-            flushed(submit).await.expect("the disk works");
-            done += load.entries;
-        }
-        done
-    };
-    let runtime = runtime();
-    let done = timed(|| runtime.block_on(runtime.spawn(task)).expect("the writer does not panic"));
-    writer.join().expect("the thread does not panic");
-    done
-}
-
-/// Three threads with a file each. An append is done when the first thread and one other have synced it.
-fn quorum(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
-    if load.writers > 1 {
-        return (0.0, 0.0);
-    }
-    let (report, mut synced) = tokio::sync::watch::channel([0_u64; 3]);
-    std::thread::scope(|scope| {
-        let writers = [0, 1, 2].map(|nth: usize| {
-            let (mut append, report) = (raw_appends(&dir.join(nth.to_string()), load), &report);
-            let (ask, asked) = std::sync::mpsc::channel();
-            scope.spawn(move || {
-                while let Ok(end) = asked.recv() {
-                    // A thread that is behind catches up with one sync.
-                    let end = asked.try_iter().last().unwrap_or(end);
-                    append();
-                    report.send_modify(|synced| synced[nth] = end);
-                }
-            });
-            ask
-        });
-        let task = async move {
-            let (began, mut done) = (Instant::now(), 0);
-            while began.elapsed() < length {
-                done += load.entries;
-                writers.iter().for_each(|ask| ask.send(done).expect("the thread waits"));
-                let quorum = |&[own, second, third]: &[u64; 3]| own.min(second.max(third)) == done;
-                synced.wait_for(quorum).await.expect("the threads run");
-            }
-            done
-        };
-        let runtime = runtime();
-        timed(|| runtime.block_on(runtime.spawn(task)).expect("the task does not panic"))
-    })
+    let logs = RawLogs::create(dir, 1, encoded_bytes(load)).expect("the file can be created");
+    let clients = load::Load { clients: load.writers as usize, warm_up: Duration::ZERO, measured: length };
+    timed(|| runtime().block_on(logs.measure(clients)).operations * load.entries)
 }
 
 /// Two workers, as a node has them.
 fn runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(2).build().expect("threads can be started")
+    builder.worker_threads(2).enable_time().build().expect("threads can be started")
 }
 
-fn encoded_bytes() -> usize {
-    entries(1_000_000, 1).encoded()[0].len()
+/// The bytes of one append.
+fn encoded_bytes(load: Load) -> usize {
+    entries(1_000_000, load.entries).encoded()[0].len()
 }
 
 fn log_store(dir: &Path, load: Load, length: Duration) -> (f64, f64) {

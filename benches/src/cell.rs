@@ -104,7 +104,7 @@ impl Cell {
         let us = |quantile| outcome.nanos.value_at_quantile(quantile) as f64 / 1_000.0;
         Measured {
             cell: self.clone(),
-            writes_per_s: outcome.operations as f64 / outcome.elapsed.as_secs_f64(),
+            writes_per_s: outcome.per_second(),
             p50_us: us(0.5),
             p99_us: us(0.99),
             cpu_s_per_m: outcome.cpu.as_secs_f64() * 1e6 / outcome.operations.max(1) as f64,

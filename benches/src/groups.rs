@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{self, Count, Types, address};
 use crate::load::{Load, closed_loop};
+use crate::raw_file::RawLogs;
 use crate::usage;
 
+const WRITE_BYTES: usize = 16;
 /// In how many groups the first write is timed.
 const TIMED_GROUPS: usize = 200;
 /// As many as `openraft-multi` starts at the same time.
@@ -64,6 +66,8 @@ pub struct Cost {
     pub one_group_per_s: f64,
     /// The same if they write to all groups.
     pub all_groups_per_s: f64,
+    /// The same for [`RawLogs`] on the same disk; `None` in memory.
+    pub raw_files_per_s: Option<f64>,
 }
 
 /// A group of this library, or of another one.
@@ -86,7 +90,7 @@ impl Group for BTreeMap<u64, Raft<Types>> {
     }
 
     async fn write(leader: &Raft<Types>) {
-        leader.client_write(vec![0; 16]).await.expect("the leader leads on");
+        leader.client_write(vec![0; WRITE_BYTES]).await.expect("the leader leads on");
     }
 }
 
@@ -94,7 +98,7 @@ impl Cost {
     /// Prints the names of the columns.
     pub fn print_heading() {
         println!(
-            "{:>7} {:>7} {:>12} {:>10} {:>10} {:>10} {:>12} {:>12} {:>12}",
+            "{:>7} {:>7} {:>12} {:>10} {:>10} {:>10} {:>12} {:>12} {:>12} {:>12}",
             "groups",
             "led s",
             "KiB/replica",
@@ -103,14 +107,15 @@ impl Cost {
             "next us",
             "beside busy",
             "one group/s",
-            "all groups/s"
+            "all groups/s",
+            "raw files/s"
         );
     }
 
     /// Prints this as a line of the table.
     pub fn print(&self) {
         println!(
-            "{:>7} {:>7.2} {:>12.1} {:>10.2} {:>10.1} {:>10.1} {:>12.1} {:>12.0} {:>12.0}",
+            "{:>7} {:>7.2} {:>12.1} {:>10.2} {:>10.1} {:>10.1} {:>12.1} {:>12.0} {:>12.0} {:>12}",
             self.groups.groups,
             self.led_s,
             self.replica_kib,
@@ -119,7 +124,8 @@ impl Cost {
             self.next_write_us,
             self.beside_busy_us,
             self.one_group_per_s,
-            self.all_groups_per_s
+            self.all_groups_per_s,
+            self.raw_files_per_s.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}"))
         );
     }
 }
@@ -130,6 +136,7 @@ impl Groups {
     /// # Errors
     /// If a store on disk cannot be opened.
     pub async fn measure(self) -> Result<Cost, String> {
+        let raw_files_per_s = self.raw_files().await?;
         let stores = match &self.disk {
             Some(disk) => cluster::open_stores(self.nodes, disk).await?,
             None => Vec::new(),
@@ -150,7 +157,19 @@ impl Groups {
             );
             nodes.push(MultiRaft::start(parts).await.map_err(|error| error.to_string())?);
         }
-        Ok(self.measure_started_by(|number| create(number, &nodes)).await)
+        Ok(Cost { raw_files_per_s, ..self.measure_started_by(|number| create(number, &nodes)).await })
+    }
+
+    /// The writes in a second that raw files take, if there is a disk.
+    async fn raw_files(&self) -> Result<Option<f64>, String> {
+        let Some(disk) = &self.disk else { return Ok(None) };
+        let logs = RawLogs::create(disk, self.nodes, WRITE_BYTES).map_err(|error| error.to_string())?;
+        Ok(Some(logs.measure(self.clients()).await.per_second()))
+    }
+
+    fn clients(&self) -> Load {
+        let measured = Duration::from_millis(self.measured_ms);
+        Load { clients: self.clients, warm_up: measured / 5, measured }
     }
 
     /// Measures groups that `start` starts, each with a number of its own.
@@ -190,6 +209,7 @@ impl Groups {
             beside_busy_us: median_us(beside),
             one_group_per_s,
             all_groups_per_s: self.load::<G>(&leaders).await,
+            raw_files_per_s: None,
             groups: self,
         }
     }
@@ -211,9 +231,7 @@ impl Groups {
 
     /// Writes in a second.
     async fn load<G: Group>(&self, leaders: &[G::Leader]) -> f64 {
-        let measured = Duration::from_millis(self.measured_ms);
-        let load = Load { clients: self.clients, warm_up: measured / 5, measured };
-        let outcome = closed_loop(load, |client| {
+        let outcome = closed_loop(self.clients(), |client| {
             let (leaders, mut at) = (leaders.to_vec(), client);
             move || {
                 at += 1;
@@ -224,8 +242,7 @@ impl Groups {
                 }
             }
         });
-        let outcome = outcome.await;
-        outcome.operations as f64 / outcome.elapsed.as_secs_f64()
+        outcome.await.per_second()
     }
 }
 

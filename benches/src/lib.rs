@@ -12,7 +12,7 @@
 //! - [`cluster`]: nodes of this library in one process, with every adapter in memory.
 //! - [`groups`]: what many groups in one process cost.
 //! - [`net`]: messages to two neighbours over loopback.
-//! - [`raw_file`]: the floor for a log on disk.
+//! - [`raw_file`]: the floor for logs on disk.
 //! - [`usage`]: processor time, memory and connections of a process.
 
 // Benchmarks use the real clock and plain tasks.

@@ -43,6 +43,13 @@ pub struct Outcome {
     pub nanos: Histogram<u64>,
 }
 
+impl Outcome {
+    /// Operations in a second.
+    pub fn per_second(&self) -> f64 {
+        self.operations as f64 / self.elapsed.as_secs_f64()
+    }
+}
+
 fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are a valid precision")
 }

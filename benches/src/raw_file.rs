@@ -3,6 +3,13 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::oneshot;
+
+use crate::load::{Load, Outcome, closed_loop};
 
 const FILE_BYTES: u64 = 64 << 20;
 const BLOCK: usize = 4096;
@@ -51,5 +58,80 @@ impl RawFile {
         blocks.drain(..full);
         self.at += full as u64;
         self.file.sync_data()
+    }
+}
+
+/// A raw file for each node of a cluster, with a thread that writes all that waits and syncs it. There is no Raft and no network.
+pub struct RawLogs {
+    queues: Vec<mpsc::Sender<oneshot::Sender<()>>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl RawLogs {
+    /// Creates the files in `dir`. Each append has `bytes`.
+    ///
+    /// # Errors
+    /// If the disk fails or is full.
+    pub fn create(dir: &Path, nodes: u64, bytes: usize) -> io::Result<Self> {
+        let mut logs = Self { queues: Vec::new(), threads: Vec::new() };
+        for node in 1..=nodes {
+            let mut file = RawFile::create(&dir.join(format!("raw-{node}")))?;
+            let (queue, waiting) = mpsc::channel::<oneshot::Sender<()>>();
+            logs.queues.push(queue);
+            logs.threads.push(std::thread::spawn(move || {
+                while let Ok(first) = waiting.recv() {
+                    let round: Vec<_> = [first].into_iter().chain(waiting.try_iter()).collect();
+                    file.append(&vec![7; bytes * round.len()]).expect("the disk works");
+                    for synced in round {
+                        // The caller does not wait for a minority.
+                        let _ = synced.send(());
+                    }
+                }
+            }));
+        }
+        Ok(logs)
+    }
+
+    /// Appends to all files. Returns when a majority has synced, the first file among them: a leader applies only what it has stored.
+    ///
+    /// # Panics
+    /// If the disk fails.
+    pub async fn append(&self) {
+        let mut answers = self.queues.iter().map(|queue| {
+            let (synced, answer) = oneshot::channel();
+            queue.send(synced).expect("the disk works");
+            answer
+        });
+        let (own, mut others) = (answers.next(), answers.collect::<FuturesUnordered<_>>());
+        own.expect("there is a file").await.expect("the disk works");
+        for _ in 0..self.queues.len() / 2 {
+            others.next().await.and_then(Result::ok).expect("the disk works");
+        }
+    }
+
+    /// Lets the clients of `load` append.
+    pub async fn measure(self, load: Load) -> Outcome {
+        let logs = Arc::new(self);
+        let client = |_| {
+            let logs = logs.clone();
+            move || {
+                let logs = logs.clone();
+                async move {
+                    logs.append().await;
+                    1
+                }
+            }
+        };
+        closed_loop(load, client).await
+    }
+}
+
+impl Drop for RawLogs {
+    fn drop(&mut self) {
+        self.queues.clear();
+        for thread in self.threads.drain(..) {
+            // A thread that has panicked has said why.
+            let _ = thread.join();
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use openraft_bench::cell::{Cell, Measured};
 use openraft_bench::load::Outcome;
+use openraft_bench::raw_file::RawLogs;
 use openraft_bench::usage;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
@@ -111,8 +112,13 @@ impl Cluster {
     }
 }
 
-/// Measures one cell in this thread.
+/// Measures one cell: in memory the algorithm, in this thread; on disk, raw files.
 pub(crate) fn measure(cell: &Cell) -> Measured {
+    if let Some(disk) = &cell.disk {
+        let logs = RawLogs::create(disk, cell.nodes, cell.payload.max(1) * cell.batch);
+        let outcome = cell.flavour.runtime().block_on(logs.expect("the disk works").measure(cell.load()));
+        return cell.measured(&Outcome { operations: outcome.operations * cell.batch as u64, ..outcome });
+    }
     let nodes = (1..=cell.nodes).map(|id| Node::new(id, cell)).collect();
     let mut cluster = Cluster { nodes, messages: Vec::new() };
     cluster.nodes[0].raft.campaign().expect("nobody leads yet");

@@ -6,7 +6,7 @@
 //!
 //! - [`table`]: which cells are measured, by turns, and how they are shown.
 //! - [`openraft_cluster`]: the peer.
-//! - [`floor`]: the algorithm alone.
+//! - [`floor`]: the algorithm alone, or the disk alone.
 //! - [`spinner`]: keeps the cores awake.
 
 // Benchmarks use the real clock.

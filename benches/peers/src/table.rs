@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// For how many seconds each measurement counts.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Keep the logs on disk, below this directory. The floor is not measured then, because it has no store.
+    /// Keep the logs on disk, below this directory. The floor is then three raw files.
     #[arg(long)]
     disk: Option<PathBuf>,
     /// One JSON object for each row instead of a table.
@@ -55,8 +55,8 @@ struct Row {
     spinner: bool,
     ours: f64,
     peer: f64,
-    /// The bare algorithm, which has no flavour. It is measured in memory only.
-    floor: Option<f64>,
+    /// The bare algorithm, which has no flavour; on disk, raw files.
+    floor: f64,
     /// Our rate divided by the peer's: more is better.
     ratio: f64,
     /// Our processor time for a write divided by the peer's: less is better.
@@ -105,9 +105,7 @@ impl Options {
                 // Long enough for a node to start and a leader to be found, too.
                 let at_most = Duration::from_millis(cell.warm_up_ms + cell.measured_ms + 10_000);
                 let _awake = spinner.then(|| Spinners::start(at_most)).transpose()?;
-                if command != "floor" || self.disk.is_none() {
-                    measured.push(self.measure(cell, command)?);
-                }
+                measured.push(self.measure(cell, command)?);
             }
         }
         let rate = |measured: &[Measured]| median(measured, |one| one.writes_per_s);
@@ -121,7 +119,7 @@ impl Options {
             spinner,
             ours: rate(&ours).round(),
             peer: rate(&peer).round(),
-            floor: (!floor.is_empty()).then(|| rate(&floor).round()),
+            floor: rate(&floor).round(),
             ratio: two_digits(rate(&ours) / rate(&peer)),
             cpu_ratio: two_digits(cpu(&ours) / cpu(&peer)),
         })
@@ -155,13 +153,13 @@ fn print(row: &Row, json: bool) {
         return;
     }
     println!(
-        "{:>8} {:>8} {:>8} {:>11.0} {:>11.0} {:>11} {:>6.2} {:>9.2}{}",
+        "{:>8} {:>8} {:>8} {:>11.0} {:>11.0} {:>11.0} {:>6.2} {:>9.2}{}",
         format!("{:?}", row.flavour).to_lowercase(),
         row.clients,
         row.payload,
         row.ours,
         row.peer,
-        row.floor.map_or_else(|| "-".to_owned(), |floor| format!("{floor:.0}")),
+        row.floor,
         row.ratio,
         row.cpu_ratio,
         if row.spinner { "  cores kept awake" } else { "" },
