@@ -23,7 +23,7 @@ kills=${KILLS:-20}
 stopped_seconds=${STOPPED_SECONDS:-60}
 entries=${ENTRIES:-1000000}
 restarts=${RESTARTS:-3}
-# raft-kv's defaults, given all the same so that what is printed is true.
+# raft-kv's defaults, given anyway so that what is printed is true.
 election_min_ms=500
 election_max_ms=1000
 cache_mb=64

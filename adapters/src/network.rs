@@ -106,7 +106,7 @@ pub struct ReadSnapshotRequest<NID> {
 
 /// The answer to a [`ReadSnapshotRequest`].
 pub struct SnapshotPart<C: RaftTypeConfig> {
-    /// Describes the snapshot. If it is another one than for the part before, the transfer begins anew.
+    /// Describes the snapshot. If it is another one than for the part before, the transfer begins again.
     pub meta: SnapshotMetaOf<C>,
     /// The length of the whole content, in bytes.
     pub length: u64,

@@ -1,4 +1,4 @@
-//! Durable appends of entries with 128 bytes, on a disk: the log store and a raw recycled file, by turns.
+//! Durable appends of entries with 128 bytes, on a disk: the log store and a raw recycled file, alternately.
 //!
 //! `cargo bench -p openraft-bench --bench log -- [DIRECTORY] [SECONDS]`
 //!

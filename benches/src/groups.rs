@@ -214,7 +214,7 @@ impl Groups {
         }
     }
 
-    /// How long writes take that go to these groups by turns, with a pause after each.
+    /// How long writes take that go to these groups alternately, with a pause after each.
     async fn times<G: Group>(&self, leaders: &[G::Leader]) -> Vec<Duration> {
         let (end, mut times) = (Instant::now() + Duration::from_millis(self.measured_ms), Vec::new());
         for leader in leaders.iter().cycle() {

@@ -125,7 +125,7 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Decodes the body. If it is not valid, the error says `done`: what has happened all the same.
+    /// Decodes the body. If it is not valid, the error says `done`: what has happened anyway.
     pub fn json<T: DeserializeOwned>(&self, done: &str) -> Result<T, Failure> {
         serde_json::from_slice(&self.answer.body)
             .map_err(|e| Failure::error(format!("{done}, but the answer is not understood: {e}")))

@@ -28,7 +28,7 @@ struct Group {
 /// Asks every endpoint for its groups.
 ///
 /// # Errors
-/// If an endpoint does not answer. The groups of the others are shown all the same.
+/// If an endpoint does not answer. The groups of the others are shown anyway.
 pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let asked = client.endpoints().iter().map(|endpoint| groups_of(&client, endpoint));

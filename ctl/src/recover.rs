@@ -1,4 +1,4 @@
-//! `recover`: what is left of a cluster that has lost its majority for good, and a new cluster from it.
+//! `recover`: what is left of a cluster that has permanently lost its majority, and a new cluster from it.
 
 use std::cmp::Reverse;
 use std::fmt::Write as _;

@@ -40,7 +40,7 @@ fn leads<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
 }
 
 impl<C: RaftTypeConfig> Arrival<C> {
-    /// Returns when the replica has received the membership, or is refused for good.
+    /// Returns when the replica has received the membership, or is permanently refused.
     pub(crate) async fn run(self) -> Standing {
         let joined = async {
             let joined = self.joining.join(&self.asker, &self.asker.env).await;

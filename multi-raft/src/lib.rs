@@ -56,7 +56,7 @@
 //! - **A replica is created only by a call on its own node,** never by a message. So a message that comes late cannot
 //!   bring back what was removed.
 //! - **Each replica has a store id of its own,** drawn when it is created. Votes and acknowledgements count only from the
-//!   store that the group's membership names. So a replica that was removed and created anew is not taken for the old one.
+//!   store that the group's membership names. So a replica that was removed and created again is not taken for the old one.
 //! - **A group has a random id.** If two nodes create groups with the same number, their replicas refuse each other.
 //! - **A replica that learns of its removal is removed with its data.** It may join again, as a new replica.
 //! - The number of a group that was destroyed is refused from then on by all nodes that had a replica.

@@ -488,7 +488,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the group is created all the same.
+    /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Raft<C>, GroupError> {
         self.inner.restored(group).await?;
         self.may_have(group)?;
@@ -572,7 +572,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// See [`GroupError`]. After [`GroupError::Timeout`], the replica still runs, and may have been removed from the membership.
     ///
     /// # Cancellation
-    /// If the future is dropped, the node leaves all the same.
+    /// If the future is dropped, the node leaves anyway.
     pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
         let mut running = self.running(group)?;
         let (inner, replica) = (self.inner.clone(), Arc::downgrade(&running));

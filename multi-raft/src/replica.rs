@@ -83,7 +83,7 @@ impl<C: RaftTypeConfig> Running<C> {
         metrics.current_leader == Some(metrics.id)
     }
 
-    /// If the group refuses this replica for good and has never admitted it: what remains of its record.
+    /// If the group refuses this replica permanently and has never admitted it: what remains of its record.
     pub(crate) fn refused(&self) -> Option<GroupStage<C::Node>> {
         let destroyed = self.asked.destroyed.load(Ordering::Relaxed);
         let refused = matches!(self.standing(), Standing::Excluded(_))

@@ -57,7 +57,7 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
             let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await else { return };
             let work = async {
                 inner.end_removed().await;
-                doubted.extend(watched.look(inner).await);
+                doubted.extend(watched.ask_all(inner).await);
                 if round % TELL_EVERY == 0 {
                     inner.tell_of_destroyed().await;
                     inner.look_after_ends(&mut doubted);

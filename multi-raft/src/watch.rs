@@ -47,7 +47,7 @@ struct Known {
 
 impl<C: RaftTypeConfig> Watched<C> {
     /// Asks all these nodes once, and tells the replicas whose leader may have failed. Returns their groups.
-    pub(crate) async fn look(&mut self, inner: &Inner<C>) -> Vec<u64> {
+    pub(crate) async fn ask_all(&mut self, inner: &Inner<C>) -> Vec<u64> {
         let survey = inner.survey();
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
         let asked = survey.neighbours.iter().map(|(id, neighbour)| {

@@ -41,7 +41,7 @@ pub struct SnapshotLimits {
     /// what it has for this long, and the sender tries for this long to reach it again.
     pub resume_within: Duration,
     /// How many bytes of broken transfers a receiver keeps. Default 64 GiB. What does not fit is deleted at once, and its
-    /// transfer begins anew.
+    /// transfer begins again.
     pub max_kept_bytes: u64,
 }
 

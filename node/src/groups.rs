@@ -99,7 +99,7 @@ impl<A: App> Groups<A> {
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the group is created all the same.
+    /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
         self.multi()?.lead(group).await?;
         self.found(group)
@@ -142,7 +142,7 @@ impl<A: App> Groups<A> {
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the node leaves all the same.
+    /// If the future is dropped, the node leaves anyway.
     pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
         self.multi()?.leave(group).await
     }

@@ -154,7 +154,7 @@ impl<A: App> Node<A> {
     /// if other nodes are never started: use a timeout of your own.
     ///
     /// # Errors
-    /// If this can no longer happen: the node has stopped, was removed, or was refused for good.
+    /// If this can no longer happen: the node has stopped, was removed, or was permanently refused.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -14,7 +14,7 @@ use crate::examination::members;
 use crate::whois::{self, Found, whois};
 use crate::{GROUP, MemberStatus, check};
 
-/// The directory of a node whose cluster has lost its majority for good.
+/// The directory of a node whose cluster has permanently lost its majority.
 ///
 /// No node may run on it meanwhile. [`open`](Survivor::open) shows what the directory holds and changes nothing;
 /// [`found_new_cluster`](Survivor::found_new_cluster) makes a cluster of this node alone from it, to which others can

@@ -386,7 +386,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             missing if missing.is_empty() => quorum,
             missing => {
                 format!(
-                    "{quorum}; {}. Start those nodes, or repair the network to them. If too many are lost for good, see \
+                    "{quorum}; {}. Start those nodes, or repair the network to them. If too many are permanently lost, see \
                      docs/recovery.md",
                     missing.join("; ")
                 )

@@ -83,7 +83,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         self
     }
 
-    /// The reason to refuse a request for good, as any member can see it.
+    /// The reason to refuse a request permanently, as any member can see it.
     fn objection(
         &self,
         me: &Identity<C::NodeId>,
@@ -290,7 +290,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 }
                 Ok(Ok(JoinReply::Refused { reason })) => return Err(JoinError::Refused { reason }),
                 // This node led before it was removed or lost its directory, and the member does not know that yet. If
-                // this node asked itself, it would be refused for good.
+                // this node asked itself, it would be permanently refused.
                 Ok(Ok(JoinReply::AskLeader { node })) if node == self.node => {
                     "a member still considers this node the leader".to_owned()
                 }

@@ -254,8 +254,8 @@ mod tests {
         let to_other = [Lost { vote: old }, Changed { leader: Some(3), vote: follows.vote }];
         assert_eq!(of(settled, follows), to_other);
         assert_eq!(of(leads, follows), to_other[1..], "without `Gained` there is no `Lost`");
-        let anew = [Lost { vote: old }, Changed { leader: Some(1), vote: new }, Gained { vote: new }];
-        assert_eq!(of(settled, standing(Some(1), new, true)), anew);
+        let led_again = [Lost { vote: old }, Changed { leader: Some(1), vote: new }, Gained { vote: new }];
+        assert_eq!(of(settled, standing(Some(1), new, true)), led_again);
         let campaigns = standing(None, Vote::new(9, 1), false);
         assert_eq!(
             of(campaigns, standing(None, Vote::new(10, 1), false)),

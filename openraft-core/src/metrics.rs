@@ -140,7 +140,7 @@ pub struct Wait<C: RaftTypeConfig> {
 #[non_exhaustive]
 pub enum WaitError<C: RaftTypeConfig> {
     /// The time is over.
-    #[error("waited {} for {what} in vain; the last metrics were {last:?}", HumanTime(*timeout))]
+    #[error("waited {} for {what} without success; the last metrics were {last:?}", HumanTime(*timeout))]
     Timeout {
         /// What was waited for.
         what: String,
@@ -158,19 +158,19 @@ pub enum WaitError<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Wait<C> {
-    /// Waits until `wished` returns true for the metrics, and returns them. `what` describes the condition in the
+    /// Waits until `condition` returns true for the metrics, and returns them. `what` describes the condition in the
     /// error.
     ///
     /// # Errors
     /// If the condition is not met in time, or the node stops.
     pub async fn metrics(
         mut self,
-        wished: impl Fn(&RaftMetrics<C>) -> bool,
+        condition: impl Fn(&RaftMetrics<C>) -> bool,
         what: impl Into<String>,
     ) -> Result<RaftMetrics<C>, WaitError<C>> {
         let what = what.into();
         let mut metrics = self.metrics.clone();
-        let found = async { metrics.wait_for(|m| wished(m)).await.map(|m| m.clone()) };
+        let found = async { metrics.wait_for(|m| condition(m)).await.map(|m| m.clone()) };
         let result = match self.timeout {
             None => Ok(found.await),
             Some(timeout) => self.env.timeout(timeout, found).await,

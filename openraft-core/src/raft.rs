@@ -379,17 +379,20 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.metrics.clone()
     }
 
-    /// Waits until `wished` is true for the metrics. It looks when the leader, this node's role or the membership has changed.
+    /// Waits until `condition` is true for the metrics. It looks when the leader, this node's role or the membership has changed.
     /// A receiver of [`metrics`](Self::metrics) wakes its task a thousand times a second while the node writes, because
     /// the indexes change; this does not.
     ///
     /// # Errors
-    /// If the node has ended, and `wished` is false for its last metrics: the cause.
+    /// If the node has ended, and `condition` is false for its last metrics: the cause.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
-    pub async fn wait_for_event(&self, mut wished: impl FnMut(&RaftMetrics<C>) -> bool) -> Result<(), Fatal> {
-        let found = self.shared.inbox.event(|| wished(&self.shared.metrics.borrow()).then_some(())).await;
+    pub async fn wait_for_event(
+        &self,
+        mut condition: impl FnMut(&RaftMetrics<C>) -> bool,
+    ) -> Result<(), Fatal> {
+        let found = self.shared.inbox.event(|| condition(&self.shared.metrics.borrow()).then_some(())).await;
         found.map_err(|_| self.fatal())
     }
 
@@ -437,7 +440,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.fatal()
     }
 
-    /// Waits until the metrics meet the condition `wished`, which must be true at the latest when the core ends.
+    /// Waits until the metrics meet `condition`, which must be true at the latest when the core ends.
     /// Callers wait one after the other, in the order of their calls. A `watch` alone would wake them in a random
     /// order, and a simulation could not repeat it.
     ///
@@ -445,10 +448,10 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// If the core's task was aborted and published no end.
     pub(crate) async fn metrics_when(
         &self,
-        wished: impl FnMut(&RaftMetrics<C>) -> bool,
+        condition: impl FnMut(&RaftMetrics<C>) -> bool,
     ) -> Result<(), watch::error::RecvError> {
         let _turn = self.shared.waiting.lock().await;
-        self.shared.metrics.clone().wait_for(wished).await.map(drop)
+        self.shared.metrics.clone().wait_for(condition).await.map(drop)
     }
 
     /// Why the core ended.

@@ -1,4 +1,4 @@
-//! Recovery of a cluster that has lost its majority for good: a surviving directory becomes a cluster of its own.
+//! Recovery of a cluster that has permanently lost its majority: a surviving directory becomes a cluster of its own.
 //!
 //! The marker comes first: it names the new identity, and no node starts on the directory from then on. Then each group gets a
 //! membership of this node alone, in a higher term, and the database the new identity; at last the marker is complete again.
@@ -56,12 +56,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     /// Makes this node the only member of a new cluster that keeps the log and the snapshots of the old one. For use when a
-    /// majority of the old cluster is lost for good.
+    /// majority of the old cluster is permanently lost.
     ///
     /// The whole log counts as committed from then on, also entries that the old cluster had not committed. The directory gets
     /// a new store id and a new cluster id, so that the members of the old cluster and this node refuse each other. They could
-    /// still serve clients among themselves: stop them for good first. `node` is what the others will know of this node, as its
-    /// address. Drop the store afterwards and open it anew.
+    /// still serve clients among themselves: stop them permanently first. `node` is what the others will know of this node, as its
+    /// address. Drop the store afterwards and open it again.
     ///
     /// # Errors
     /// If a group belongs to no cluster yet, or something cannot be read or written. A recovery that was begun must be finished

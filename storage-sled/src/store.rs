@@ -35,7 +35,7 @@ const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 pub struct SledOptions<NID> {
     /// The node that runs on it; recorded at creation, and compared at every later opening.
     pub node_id: NID,
-    /// The cluster's human name; recorded and compared likewise. At most 1 KiB.
+    /// The cluster's human name; recorded and compared in the same way. At most 1 KiB.
     pub cluster_name: String,
     /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries, the cache
     /// can take several times as much.

@@ -42,7 +42,7 @@ fn every_defect_is_counted_on_the_page_and_something_notices_each() {
     let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
     for kind in defect::load(&root()).expect("tests/planted") {
         let row = row(&kind);
-        assert!(page.contains(&row), "{PAGE} has no row {row:?}: write it anew with `bin/planted --page`");
+        assert!(page.contains(&row), "{PAGE} has no row {row:?}: write it again with `bin/planted --page`");
     }
     let results = Results::open(&root()).expect("the results");
     for defect in defects() {

@@ -4,7 +4,7 @@
 //!
 //! # Layout
 //!
-//! - [`table`]: which cells are measured, by turns, and how they are shown.
+//! - [`table`]: which cells are measured, alternately, and how they are shown.
 //! - [`openraft_cluster`]: the peer.
 //! - [`floor`]: the algorithm alone, or the disk alone.
 //! - [`spinner`]: keeps the cores awake.
@@ -28,7 +28,7 @@ use openraft_bench::groups::{Cost, Groups};
 #[derive(Parser)]
 #[command(
     name = "openraft-peers",
-    about = "Measures this library and its peers under the same load, by turns",
+    about = "Measures this library and its peers under the same load, alternately",
     args_conflicts_with_subcommands = true
 )]
 struct Arguments {

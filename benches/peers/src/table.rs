@@ -1,4 +1,4 @@
-//! The table: each row is a kind of load, measured on every side by turns, and shows medians.
+//! The table: each row is a kind of load, measured on every side alternately, and shows medians.
 
 use std::path::PathBuf;
 use std::time::Duration;

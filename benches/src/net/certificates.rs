@@ -1,4 +1,4 @@
-//! Certificates for this machine's own address, made anew for each run.
+//! Certificates for this machine's own address, made again for each run.
 
 use std::fs;
 use std::io;

@@ -22,7 +22,7 @@ pub(super) type Planned<NID, N> = Result<Option<Membership<NID, N>>, ChangeRefus
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Changes the membership, if all preconditions are met. Answers [`Reply::Membership`] when the uniform membership
     /// at the end of the change is committed, or at once if the change is refused. If the membership in force is
-    /// already as wished, nothing is written. Then the answer comes when a quorum has confirmed that this node still
+    /// already as requested, nothing is written. Then the answer comes when a quorum has confirmed that this node still
     /// leads: another node may have become leader and changed the membership, and this node may not know it.
     ///
     /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life. The change

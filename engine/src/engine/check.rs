@@ -82,7 +82,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     fn check(&mut self) {
         let mut checker = std::mem::take(&mut self.checker);
-        checker.look(self);
+        checker.check(self);
         self.checker = checker;
     }
 
@@ -97,7 +97,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 }
 
 impl<NID: NodeId> Checker<NID> {
-    fn look<N: Node>(&mut self, engine: &Engine<NID, N>) {
+    fn check<N: Node>(&mut self, engine: &Engine<NID, N>) {
         self.look_at_commands(&engine.commands);
         self.look_at_log(engine);
         self.look_at_timers(engine);

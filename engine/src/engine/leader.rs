@@ -144,7 +144,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// When the next heartbeat is due, if the present one is not needed: callers use this leader, and every follower has
-    /// just confirmed a position that came with entries or for reads. Now and then a heartbeat is sent all the same, because
+    /// just confirmed a position that came with entries or for reads. Now and then a heartbeat is sent anyway, because
     /// only heartbeats carry the state hash.
     fn later_heartbeat(&self, now: Timestamp) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.state.role else { return None };

@@ -246,7 +246,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a heartbeat is due. If the leader has rested until now, its followers are asked anew, and what they answered
+    /// Called when a heartbeat is due. If the leader has rested until now, its followers are asked again, and what they answered
     /// before is too old to count against this leader.
     pub(super) fn rest_is_over(&mut self, now: Timestamp) {
         if std::mem::take(&mut self.rest.resting) {

@@ -3,7 +3,7 @@
 //!
 //! If the connection breaks, the transfer continues on another one, from the last byte that the peer has. So the snapshot
 //! that was chosen at the beginning arrives, even if newer ones are built meanwhile. A peer of release 0.1.0 cannot resume.
-//! Then the call ends with an error, and its caller begins anew with the newest snapshot.
+//! Then the call ends with an error, and its caller begins again with the newest snapshot.
 
 use std::time::Duration;
 

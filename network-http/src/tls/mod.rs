@@ -1,6 +1,6 @@
 //! TLS for a node's one port: between nodes, and for clients. Both sides show a certificate.
 //!
-//! - this file: [`Tls`], made from three files, and how they are read anew while the program runs.
+//! - this file: [`Tls`], made from three files, and how they are read again while the program runs.
 //! - `handshake`: the handshake of each side.
 //! - `stream`: a connection, encrypted or not.
 //! - `plain_text`: who does not use TLS yet.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const OLD_WORD: &str = "a word of an old format";
 pub(crate) static OLD_WORD_IS_FORGOTTEN: AtomicBool = AtomicBool::new(false);
 
-/// A list of words. Some commands and one query are more than it can bear.
+/// A list of words. Some commands and one query make it panic.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 

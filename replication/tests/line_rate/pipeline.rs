@@ -1,4 +1,4 @@
-//! Sending ahead, probing, repairing, and starting anew after a break.
+//! Sending ahead, probing, repairing, and starting again after a break.
 
 use openraft_adapters::engine::{AppendResult, LogId};
 use openraft_replication::ReplicationConfig;

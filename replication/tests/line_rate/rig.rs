@@ -469,7 +469,7 @@ impl Rig {
     }
 
     /// Tells the task of entries up to the log's end and breaks the stream before any is answered, until the follower
-    /// is asked anew.
+    /// is asked again.
     pub(crate) async fn break_stream_while_sending(&self) {
         let last = self.leader.log().ids.last().copied();
         self.update(|update| update.last = last).await;

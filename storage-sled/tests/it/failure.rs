@@ -1,4 +1,4 @@
-//! After a failed write: later submissions fail with the first cause, and opening anew helps.
+//! After a failed write: later submissions fail with the first cause, and opening again helps.
 
 use openraft_adapters::engine::Vote;
 use openraft_adapters::flushed;

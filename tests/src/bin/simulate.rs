@@ -79,7 +79,7 @@ fn main() -> ExitCode {
     if sums.steps >= DEMANDING_STEPS && faults == Chosen::All && !arguments.groups {
         let lacking = sums.coverage.lacking(sums.steps);
         for (reached, found, needed) in &lacking {
-            eprintln!("come upon too seldom: {reached}, {found} times instead of at least {needed}");
+            eprintln!("reached too seldom: {reached}, {found} times instead of at least {needed}");
         }
         if !lacking.is_empty() {
             return ExitCode::FAILURE;

@@ -20,7 +20,7 @@ struct Arguments {
     /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is built.
     #[arg(long, default_value = "90d574c")]
     from: String,
-    /// The release to go to, likewise, or `next-release`: this workspace with a made-up message, entry and file format, which
+    /// The release to go to, in the same form, or `next-release`: this workspace with a made-up message, entry and file format, which
     /// must not be used before the version of the cluster allows it. Without it, the program of this workspace.
     #[arg(long)]
     to: Option<String>,

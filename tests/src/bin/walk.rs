@@ -86,7 +86,7 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         Step::File { path, text, .. } if path.ends_with("Cargo.toml") => Some(text.clone()),
         _ => None,
     });
-    // The clone's own crates are compiled anew; what they depend on is shared with earlier walks.
+    // The clone's own crates are compiled again; what they depend on is shared with earlier walks.
     let mut walker = Walker::new(&ground.path, &clone, manifest, Some(clone.join("Cargo.lock")))
         .with_variable("CARGO_TARGET_DIR", &target);
     for page in pages::WALKED {

@@ -288,7 +288,7 @@ impl<'a> Inflictor<'a> {
         }
     }
 
-    /// Cuts links, waits and mends them.
+    /// Cuts links, waits and restores them.
     fn cut(&self, draw: &Draw, plan: &Plan, dwell: &dyn Fn()) -> Result<(), String> {
         let network = self.cluster.network();
         // Cut off the other nodes too, because they may be joining.

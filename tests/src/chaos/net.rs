@@ -88,7 +88,7 @@ impl Network {
         matches!(self, Self::Namespaces(_))
     }
 
-    /// From now on nothing that one of `from` sends reaches `to`. Cuts add up: each is mended once.
+    /// From now on nothing that one of `from` sends reaches `to`. Cuts add up: each is undone once.
     pub(super) fn cut(&self, from: &[Place], to: Place) -> Result<(), String> {
         self.filter("-A", from, to)
     }

@@ -31,9 +31,9 @@ fn members(raft: &Raft<Names>) -> String {
     raft.metrics().borrow().membership.membership.to_string()
 }
 
-async fn has_members(raft: &Raft<Names>, wished: &str) {
+async fn has_members(raft: &Raft<Names>, expected: &str) {
     let wait = raft.wait(Some(Duration::from_secs(60)));
-    wait.metrics(|m| m.membership.membership.to_string() == wished, wished).await.expect("in time");
+    wait.metrics(|m| m.membership.membership.to_string() == expected, expected).await.expect("in time");
 }
 
 async fn write(cluster: &Cluster, id: u64, name: &str) -> u64 {
@@ -194,7 +194,7 @@ async fn a_wiped_node_is_a_member_again_after_its_removal_and_admission_on_the_n
     };
     assert!(refused.to_string().contains("remove the node first"), "{refused}");
     cluster.raft(leader).change_membership(Change::RemoveNodes([wiped].into())).await.expect("removed");
-    cluster.raft(leader).change_membership(admit(new, true)).await.expect("admitted anew");
+    cluster.raft(leader).change_membership(admit(new, true)).await.expect("admitted again");
     has_members(cluster.raft(leader), "{1,2,3}").await;
     let last = write(&cluster, leader, "after").await;
     cluster.applied(wiped, last).await;

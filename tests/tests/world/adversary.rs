@@ -1,5 +1,5 @@
 //! A seeded adversary: crashes, losses, repeated and reordered messages, slow disks and state machines, changes of the
-//! membership and lost directories. Then peace, in which the cluster must come to agree.
+//! membership and lost directories. Then the faults end, and the nodes must agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -237,7 +237,7 @@ impl Run {
         nodes.filter(|node| members.knows(&node.replica()))
     }
 
-    /// Peace: within 30 seconds there is one leader, and all have applied all that it took, a last write included.
+    /// Without faults: within 30 seconds there is one leader, and all have applied all that it took, a last write included.
     fn converge(&mut self) {
         let mut proposed = false;
         for _ in 0..600 {
@@ -263,7 +263,7 @@ impl Run {
                 (engine.role(), engine.vote(), engine.last_log_id(), engine.applied(), engine.membership())
             })
             .collect();
-        panic!("30 seconds of peace, and no agreement: {states:?}");
+        panic!("30 seconds without faults, and no agreement: {states:?}");
     }
 }
 
@@ -276,7 +276,7 @@ fn run(seed: u64, steps: usize) -> Run {
         }
     }
     run.converge();
-    run.world.check().unwrap_or_else(|broken| panic!("seed {seed}, in peace: {broken}"));
+    run.world.check().unwrap_or_else(|broken| panic!("seed {seed}, without faults: {broken}"));
     let (_, members) = run.settled_leader().expect("just found");
     let machines: Vec<_> = run.members(members).map(|node| node.machine()).collect();
     assert!(machines.iter().all(|machine| *machine == machines[0]), "seed {seed}: the state machines differ");

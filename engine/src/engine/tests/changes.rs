@@ -598,7 +598,7 @@ fn a_vote_is_refused_to_another_store_of_a_node_unless_it_was_admitted_later() {
     };
     assert!(!granted(&mut node, None));
     assert!(!granted(&mut node, Some(origin())), "admitted by the same entry as the store that is known");
-    assert!(granted(&mut node, Some(at(4, 7))), "this log does not know yet that node 2 was admitted anew");
+    assert!(granted(&mut node, Some(at(4, 7))), "this log does not know yet that node 2 was admitted again");
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn a_leader_without_a_quorum_for_an_election_timeout_steps_down_and_stands_again
     assert!(node.now.since(begun) >= Duration::from_secs(1));
     assert_eq!((node.engine.leader(), node.engine.stepped_down()), (None, Some(StepDown::NoQuorum)));
     let orders = node.deadline();
-    assert!(matches!(orders[..], [Command::SaveVote { .. }]), "its deadline is armed anew: {orders:?}");
+    assert!(matches!(orders[..], [Command::SaveVote { .. }]), "its deadline is armed again: {orders:?}");
 }
 
 #[test]

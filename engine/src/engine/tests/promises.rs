@@ -136,7 +136,7 @@ fn a_busy_answer_that_does_not_wait_for_the_vote_promises_nothing_yet() {
         Some(Duration::ZERO),
         "the cap is not durable: a crash now would lose it"
     );
-    assert!(!grants(&mut node, rival(13, None)), "it keeps the promise all the same");
+    assert!(!grants(&mut node, rival(13, None)), "it keeps the promise anyway");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Two of three nodes are lost for good: the third becomes a new cluster.
+//! Two of three nodes are permanently lost: the third becomes a new cluster.
 
 use std::fs;
 

@@ -142,7 +142,7 @@ async fn the_certificate_of_another_node_is_refused_where_nodes_are_bound_to_the
     let bound = |host: &str| open(ca.sign("one", &[host, "node-1.openraft"])).node_names();
     let (address, member) = alone(dir.path(), |host| Some(bound(host))).await;
     let row = "your certificate is not that of node …: it lacks the DNS name …";
-    // It is refused for good.
+    // It is permanently refused.
     let builder =
         node::<Words>(dir.path(), 2).join([address.clone()]).listen(format!("{}:0", host(&address)));
     let joiner = builder.tls(bound(host(&address))).start().await.unwrap();

@@ -296,7 +296,7 @@ fn draft<'a>(operation: &'a Operation, names: &mut Names<'a>) -> Option<Draft> {
         (Op::Cas, Outcome::Fail) => {
             operation.read.as_ref()?;
             if operation.read == operation.expect {
-                // It read the expected value and failed all the same. No order explains this, so it gets a value that
+                // It read the expected value and failed anyway. No order explains this, so it gets a value that
                 // nobody stores.
                 Effect::See(names.fresh())
             } else {

@@ -307,7 +307,7 @@ impl History {
     }
 
     /// Checks the world after a step that has changed only the node `changed`.
-    pub(super) fn look(&mut self, nodes: &BTreeMap<u64, Arc<Node>>, changed: u64) {
+    pub(super) fn check_step(&mut self, nodes: &BTreeMap<u64, Arc<Node>>, changed: u64) {
         let Some(node) = nodes.get(&changed) else { return };
         let committed = self.committed.len();
         let term = node.disk().durable.vote.term;

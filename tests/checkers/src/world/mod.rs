@@ -183,7 +183,7 @@ impl World {
             envelope.number = self.sent;
             self.network.push(Arc::new(envelope));
         }
-        history.look(&self.nodes, id);
+        history.check_step(&self.nodes, id);
     }
 
     fn running(&mut self, id: u64) -> Option<&mut Node> {

@@ -191,7 +191,7 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Mends all links and waits. Then it cuts off the leader: first from the voters that it does not need for a quorum,
+    /// Restores all links and waits. Then it cuts off the leader: first from the voters that it does not need for a quorum,
     /// and later from all others.
     async fn forsake(&mut self, later: Duration, restart: bool) -> bool {
         self.network.heal(0);

@@ -163,7 +163,7 @@ impl Invariants {
         let store = self.store(replica);
         store.submitted = store.durable.clone();
         store.seen = None;
-        // A promise may not be durable, but the node keeps it all the same.
+        // A promise may not be durable, but the node keeps it anyway.
         let (kept, held) = (store.durable.vote, store.durable.last());
         let knows_vote = kept == vote || self.without_vote.contains(&replica);
         self.require(knows_vote && held == last, || {
@@ -375,7 +375,7 @@ impl Invariants {
     }
 
     /// Checks the state of a node at the end of a turn.
-    pub(super) fn look(&mut self, replica: Replica<u64>, now: Seen) {
+    pub(super) fn check_turn(&mut self, replica: Replica<u64>, now: Seen) {
         let store = self.stores.entry(replica).or_default();
         let before = store.seen.replace(now.clone());
         let flushed = now.flushed.is_none_or(|flushed| store.is_durable(flushed));

@@ -364,7 +364,7 @@ async fn pump<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>>(
             link.network.delivered(to, from, answer);
             Ok(answer)
         };
-        // If the sender no longer waits for answers, the messages arrive all the same.
+        // If the sender no longer waits for answers, the messages arrive anyway.
         if let Err(unwanted) = answers.send(carried.boxed()) {
             start(network.observer(), async move {
                 let _ = unwanted.0.await;

@@ -123,14 +123,14 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Network<C> {
         !cut((one, other)) && !cut((other, one))
     }
 
-    /// Mends all links. From then on, one message in `lose_one_in` is lost.
+    /// Restores all links. From then on, one message in `lose_one_in` is lost.
     pub(super) fn heal(&self, lose_one_in: u32) {
         let mut state = self.state();
         state.troubles.clear();
         state.weather.lose_one_in = lose_one_in;
     }
 
-    /// Mends the links among `nodes`. No message among them is lost or late from then on. All other links stay as they
+    /// Restores the links among `nodes`. No message among them is lost or late from then on. All other links stay as they
     /// are.
     pub(super) fn heal_among(&self, nodes: &[u64]) {
         let mut state = self.state();

@@ -112,7 +112,7 @@ impl Observer {
     /// Checks a node that has ended for the last time. Returns the membership that was in force on it.
     pub(super) fn unwatch(&self, replica: Replica<u64>) -> Option<Stated> {
         let mut inner = self.lock();
-        inner.look();
+        inner.check_changed();
         inner.nodes.remove(&replica).map(|watched| watched.membership)
     }
 
@@ -136,7 +136,7 @@ impl Observer {
             return;
         }
         inner.trace.push(micros, event);
-        inner.look();
+        inner.check_changed();
     }
 
     /// Notes an event in the middle of a core's turn. The nodes are not checked, because the core publishes its metrics
@@ -209,11 +209,11 @@ impl Observer {
 
 impl Inner {
     /// Checks every node whose state has changed.
-    fn look(&mut self) {
+    fn check_changed(&mut self) {
         for (replica, watched) in &mut self.nodes {
             let Some((seen, ended)) = (watched.look)() else { continue };
             watched.membership = seen.membership.clone();
-            self.invariants.look(*replica, seen);
+            self.invariants.check_turn(*replica, seen);
             let unexpected = match ended {
                 Some(End::Defect(words)) => Some(words),
                 Some(End::Storage(words)) if !watched.may_fail => Some(words),

@@ -33,7 +33,7 @@ pub(super) enum Kind {
         restart: bool,
     },
     SlowLink,
-    /// Mends all links. From then on, one message in this many is lost.
+    /// Restores all links. From then on, one message in this many is lost.
     Links {
         lose_one_in: u32,
     },
@@ -156,7 +156,7 @@ impl Plan {
         let all = rng.random_bool(0.4);
         let weights = WEIGHTS.iter().map(|(weight, _)| if all || rng.random_bool(0.7) { *weight } else { 0 });
         let mut weights: Vec<u32> = weights.collect();
-        // Every run restarts nodes, mends links and has an operator.
+        // Every run restarts nodes, restores links and has an operator.
         for (place, (weight, kind)) in WEIGHTS.iter().enumerate() {
             let mends = matches!(kind(&mut rng), Kind::Start | Kind::Links { .. } | Kind::Operator);
             if mends {

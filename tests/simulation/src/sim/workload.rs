@@ -212,7 +212,7 @@ impl<S: Subject> Client<S> {
                 _ => return Err(WriteError::NotProposedInTime),
             }
         }
-        // A paused node does not answer in time. The client gives up all the same.
+        // A paused node does not answer in time. The client gives up anyway.
         let env = Env::tokio();
         match self.session {
             Some(session) => {

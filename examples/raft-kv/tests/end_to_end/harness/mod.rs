@@ -25,7 +25,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < end, "waited {PATIENCE:?} in vain for {what}");
+        assert!(Instant::now() < end, "waited {PATIENCE:?} without success for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

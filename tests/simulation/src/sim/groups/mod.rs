@@ -15,7 +15,7 @@ use openraft_adapters::{GroupStage, GroupStore, LogIdOf};
 use openraft_multi::{GroupStatus, Standing};
 
 use self::nodes::Nodes;
-use self::operator::{End, Story};
+use self::operator::{End, GroupHistory};
 use super::chance::Chance;
 use super::clock::sleep;
 use super::kv::{Action, Ballast, Change, Reply, Types};
@@ -82,9 +82,9 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
     }
     drop(tell);
     let faults = nodes.break_things(options.steps).await;
-    let mut stories = BTreeMap::new();
-    while let Some((group, story)) = told.recv().await {
-        stories.insert(group, story);
+    let mut histories = BTreeMap::new();
+    while let Some((group, history)) = told.recv().await {
+        histories.insert(group, history);
     }
 
     nodes.router.heal();
@@ -95,9 +95,9 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
         nodes.stop(id).await;
         nodes.start(id, false).await;
     }
-    for (group, story) in &stories {
+    for (group, history) in &histories {
         if observer.violation().is_none()
-            && let Err(what) = judge(&nodes, *group, story).await
+            && let Err(what) = judge(&nodes, *group, history).await
         {
             observer.fail(format!("group {group}: {what}"));
         }
@@ -106,12 +106,12 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
         let (seed, events) = (options.seed, observer.recent());
         return Err(Box::new(Failure { seed, step, what, events, faults: BTreeSet::new() }));
     }
-    let acknowledged: usize = stories.values().map(|story| story.acknowledged.len()).sum();
+    let acknowledged: usize = histories.values().map(|history| history.acknowledged.len()).sum();
     Ok(Report {
         steps: observer.steps(),
         faults,
         commits: acknowledged as u64,
-        operations: stories.values().map(|story| story.sent).sum(),
+        operations: histories.values().map(|history| history.sent).sum(),
         coverage: Coverage::default(),
         digest: observer.digest(),
         ..Report::default()
@@ -119,16 +119,18 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
 }
 
 /// Waits until a group is in the required state. If this takes too long, says what is wrong.
-async fn judge(nodes: &Nodes, group: u64, story: &Story) -> Result<(), String> {
+async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), String> {
     let mut wrong = String::new();
     for _ in 0..PATIENCE.as_secs() {
         let gone = is_gone(nodes, group).await;
-        let settled = match story.end {
+        let settled = match history.end {
             End::Destroyed => gone,
-            End::Lives => is_whole(nodes, group, story).await,
+            End::Lives => is_whole(nodes, group, history).await,
             End::Open => match gone {
                 Ok(()) => Ok(()),
-                Err(left) => is_whole(nodes, group, story).await.map_err(|what| format!("{what}; or {left}")),
+                Err(left) => {
+                    is_whole(nodes, group, history).await.map_err(|what| format!("{what}; or {left}"))
+                }
             },
         };
         match settled {
@@ -157,7 +159,7 @@ async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
 }
 
 /// Whether the group has all acknowledged writes, and its members are the nodes that have a replica.
-async fn is_whole(nodes: &Nodes, group: u64, story: &Story) -> Result<(), String> {
+async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), String> {
     let (mut replicas, mut members) = (BTreeSet::new(), None);
     for id in nodes.ids() {
         let Some(multi) = nodes.multi(id) else { return Err(format!("node {id} does not run")) };
@@ -216,6 +218,6 @@ async fn is_whole(nodes: &Nodes, group: u64, story: &Story) -> Result<(), String
     if found.len() != written.len() {
         return Err(format!("a write was carried out twice: {written:?}"));
     }
-    let lost: Vec<_> = story.acknowledged.difference(&found).collect();
+    let lost: Vec<_> = history.acknowledged.difference(&found).collect();
     if lost.is_empty() { Ok(()) } else { Err(format!("it has lost {lost:?}, which it had acknowledged")) }
 }

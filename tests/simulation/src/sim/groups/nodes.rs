@@ -186,7 +186,7 @@ impl Nodes {
         done.ok()?.ok()
     }
 
-    /// Stops and starts nodes, and cuts and mends links, until the run has had this many steps. Returns the number of
+    /// Stops and starts nodes, and cuts and restores links, until the run has had this many steps. Returns the number of
     /// faults.
     pub(super) async fn break_things(&self, steps: u64) -> u64 {
         let mut faults = 0;

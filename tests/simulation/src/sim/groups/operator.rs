@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What the operator and the clients of a group know.
 #[derive(Debug, Default)]
-pub(super) struct Story {
+pub(super) struct GroupHistory {
     pub(super) sent: u64,
     pub(super) acknowledged: BTreeSet<u64>,
     pub(super) end: End,
@@ -32,8 +32,8 @@ pub(super) enum End {
 }
 
 /// Operates a group until the run has had this many steps.
-pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> Story {
-    let mut story = Story::default();
+pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory {
+    let mut history = GroupHistory::default();
     let ids = nodes.ids();
     let any = || ids[nodes.chance.draw(|rng| rng.random_range(0..ids.len()))];
     let over = || nodes.observer.steps() >= steps || nodes.observer.violation().is_some();
@@ -67,8 +67,8 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> Story {
                 match &told {
                     // This node has no replica, so it cannot destroy the group.
                     Some(Err(GroupError::NoReplica { .. })) => {}
-                    Some(Ok(())) => story.end = End::Destroyed,
-                    _ => story.end = End::Open,
+                    Some(Ok(())) => history.end = End::Destroyed,
+                    _ => history.end = End::Open,
                 }
                 (format!("n{id} destroys"), told)
             }
@@ -78,7 +78,7 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> Story {
                 continue;
             }
             _ => {
-                write(nodes, group, &mut story).await;
+                write(nodes, group, &mut history).await;
                 continue;
             }
         };
@@ -86,16 +86,16 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> Story {
         if let Some(Err(error @ GroupError::Failed { .. })) = &told.1 {
             nodes.observer.fail(format!("{}: {error}", told.0));
         }
-        if story.end != End::Lives {
+        if history.end != End::Lives {
             break;
         }
         sleep(nodes.chance.micros(1_000, 5_000_000)).await;
     }
-    story
+    history
 }
 
 /// Writes a new number to the leader of the group.
-async fn write(nodes: &Nodes, group: u64, story: &mut Story) {
+async fn write(nodes: &Nodes, group: u64, history: &mut GroupHistory) {
     for id in nodes.ids() {
         let leads = nodes.multi(id).and_then(|multi| multi.group(group)).is_some_and(|raft| {
             let metrics = raft.metrics();
@@ -105,8 +105,8 @@ async fn write(nodes: &Nodes, group: u64, story: &mut Story) {
         if !leads {
             continue;
         }
-        story.sent += 1;
-        let number = story.sent;
+        history.sent += 1;
+        let number = history.sent;
         let change = super::change(Action::Put(number.to_string()));
         let write = |multi: openraft_multi::MultiRaft<super::Types>| async move {
             match multi.group(group) {
@@ -115,7 +115,7 @@ async fn write(nodes: &Nodes, group: u64, story: &mut Story) {
             }
         };
         if nodes.call(id, PATIENCE, write).await == Some(true) {
-            story.acknowledged.insert(number);
+            history.acknowledged.insert(number);
             return;
         }
     }
