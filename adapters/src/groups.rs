@@ -78,6 +78,12 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// If it could not be made durable.
     async fn clear(&self, group: u64) -> Result<(), StorageError>;
 
+    /// The groups whose entries keep old parts of the store from being used again, each with about how many bytes its log has. If
+    /// such a group is idle, the node lets it take a snapshot and purge its log. This must not block. Default: none.
+    fn old_logs(&self) -> BTreeMap<u64, u64> {
+        BTreeMap::new()
+    }
+
     /// A number for the write that the logs of all groups wait for now, if there is one. Each write has another number. If it stays
     /// the same for longer than the stall timeout, the node hands over the groups that it leads. This must not block. Default
     /// `None`: each leader notices a stuck disk only at its own next write.

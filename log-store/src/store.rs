@@ -1,5 +1,6 @@
 //! `LogStore`: the logs of all groups of a node, in one directory.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -23,6 +24,9 @@ use crate::{locked, turnover};
 /// How many reads of entries are under way at the same time. After a start, thousands of groups read their logs, and each read takes a
 /// thread and memory.
 const READS_AT_ONCE: usize = 16;
+
+/// A shorter log never counts as old: to copy it to a new segment costs less than a snapshot.
+const OLD_LOG_BYTES_MIN: u64 = 16 << 10;
 
 /// How a log store is opened. All values may change between one start and the next.
 #[derive(Clone, Debug)]
@@ -174,6 +178,27 @@ impl<C: RaftTypeConfig> LogStore<C> {
     pub fn groups(&self) -> Vec<u64> {
         let groups = locked(&self.handle.shared.groups);
         groups.values().filter(|group| !locked(&group.state).is_new()).map(|group| group.id).collect()
+    }
+
+    /// The groups that have entries in a segment before the last two, each with about how many bytes its log has. When they purge
+    /// these entries, old segments can be used again. Logs of less than 16 KiB are left out.
+    pub fn old_logs(&self) -> BTreeMap<u64, u64> {
+        let groups: Vec<_> = locked(&self.handle.shared.groups).values().cloned().collect();
+        let (mut logs, mut newest) = (Vec::new(), 0);
+        for group in groups {
+            let (mut oldest, mut bytes) = (u64::MAX, 0);
+            for part in locked(&group.index).extents.iter() {
+                let segment = part.segment.seed.number;
+                (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
+            }
+            if bytes >= OLD_LOG_BYTES_MIN {
+                logs.push((group.id, oldest, bytes));
+            }
+        }
+        logs.into_iter()
+            .filter(|(_, oldest, _)| oldest + 2 <= newest)
+            .map(|(id, _, bytes)| (id, bytes))
+            .collect()
     }
 
     /// What the store has done since it was opened.

@@ -77,6 +77,7 @@
 //! - `restoring`: starts replicas that have lost their snapshot.
 //! - `changes`: which groups are being created, left or destroyed.
 //! - `requests`: how a node asks others to join, to leave and to destroy a group, and how it answers.
+//! - `idle_logs`: lets idle groups take a snapshot and purge their logs.
 //! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
 //! - [`place`]: which nodes should have which groups.
 //! - `survey`: which groups need which upkeep.
@@ -90,6 +91,7 @@ mod creation;
 mod error;
 mod farewell;
 mod identity;
+mod idle_logs;
 mod leaders;
 mod multi;
 mod placement;

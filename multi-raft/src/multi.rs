@@ -30,7 +30,8 @@ pub const REST_MS: u64 = 240_000;
 /// How many replicas are started, stopped or handed over at the same time.
 pub(crate) const AT_ONCE: usize = 64;
 
-/// Makes the state machine of a group. It is given the group and the place for its snapshots.
+/// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must be as durable as
+/// the log: the node also lets idle groups take one, and then purges their logs.
 pub type StateMachines<C> =
     Box<dyn Fn(u64, Arc<dyn SnapshotStore<C>>) -> Box<dyn RaftStateMachine<C>> + Send + Sync>;
 
@@ -540,7 +541,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             let reason = "give the address of at least one member".to_owned();
             return Err(GroupError::Refused { group, reason });
         }
-        let present = self.inner.lock().running.get(&group).cloned();
+        let present = self.inner.running(group);
         let running = match present {
             Some(running) => running,
             None => {
@@ -617,7 +618,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     fn running(&self, group: u64) -> Result<Arc<Running<C>>, GroupError> {
         self.may_have(group)?;
-        self.inner.lock().running.get(&group).cloned().ok_or(GroupError::NoReplica { group })
+        self.inner.running(group).ok_or(GroupError::NoReplica { group })
     }
 
     /// This node's replica of a group, if it runs.

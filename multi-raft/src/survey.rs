@@ -107,4 +107,9 @@ impl<C: RaftTypeConfig> Inner<C> {
         let groups = self.lock();
         of.iter().filter_map(|group| groups.running.get(group).cloned()).collect()
     }
+
+    /// The replica of this group, if it runs.
+    pub(crate) fn running(&self, group: u64) -> Option<Arc<Running<C>>> {
+        self.lock().running.get(&group).cloned()
+    }
 }

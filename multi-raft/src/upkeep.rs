@@ -1,5 +1,5 @@
-//! What a node does for its groups by itself: it removes replicas that were removed from their group, and tells other nodes
-//! of destroyed groups.
+//! What a node does for its groups by itself, in a round every second. For example, it removes replicas that were removed from
+//! their group, and tells other nodes of destroyed groups.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -14,6 +14,7 @@ use openraft_engine::{ClusterId, Replica, StoreId};
 
 use crate::GroupError;
 use crate::changes::Change;
+use crate::idle_logs::IdleLogs;
 use crate::leaders::Leading;
 use crate::multi::Inner;
 use crate::replica::Running;
@@ -50,7 +51,7 @@ impl<C: RaftTypeConfig> UpkeepRound<C> {
 pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
     let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
     inner.parts.env.spawn("group-upkeep", async move {
-        let (mut watched, mut leading) = (Watched::default(), Leading::default());
+        let (mut watched, mut leading, mut logs) = (Watched::default(), Leading::default(), IdleLogs::new());
         // Groups whose leader may have failed lately.
         let mut doubted = BTreeSet::new();
         for round in 0_u64.. {
@@ -66,6 +67,7 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
                 if round % SPREAD_EVERY == 0 && inner.parts.spread_leaders {
                     leading.spread(inner).await;
                 }
+                logs.shorten(inner, round).await;
             };
             if inner.changes.until_stopped(work).await.is_err() {
                 return;
@@ -197,7 +199,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         }
         let inner = self.clone();
         let work = async move {
-            let running = inner.lock().running.get(&group).cloned();
+            let running = inner.running(group);
             if let Some(running) = running {
                 // Another group has the same number.
                 if running.identity.record().group_id.is_some_and(|id| Some(id) != group_id) {

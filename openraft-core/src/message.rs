@@ -141,6 +141,7 @@ pub(crate) enum Triggered {
     Elect,
     Heartbeat,
     Snapshot,
+    Purge,
     ForgetLeader,
     DoubtLeader,
 }

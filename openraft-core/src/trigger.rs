@@ -21,7 +21,7 @@ impl<C: RaftTypeConfig> fmt::Debug for Trigger<'_, C> {
 }
 
 impl<C: RaftTypeConfig> Raft<C> {
-    /// Gives access to elections, heartbeats and snapshots on request.
+    /// Gives access to elections, heartbeats, snapshots and purges on request.
     pub fn trigger(&self) -> Trigger<'_, C> {
         Trigger { raft: self }
     }
@@ -55,6 +55,16 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
     /// If the node has stopped.
     pub async fn snapshot(&self) -> Result<bool, Fatal> {
         self.ask(Triggered::Snapshot).await
+    }
+
+    /// Purges the entries that the current snapshot covers, also those that [would be kept](crate::Config::snapshot_keep_entries)
+    /// behind it. A leader still keeps what its followers need. Returns `false` if there is nothing to purge. It does not wait
+    /// until the purge is durable.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub async fn purge(&self) -> Result<bool, Fatal> {
+        self.ask(Triggered::Purge).await
     }
 
     /// Makes the node forget its leader until that leader, or another one, sends a message. Meanwhile the node does not

@@ -48,6 +48,10 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         SledStore::snapshots(self, group).remove_all().await
     }
 
+    fn old_logs(&self) -> BTreeMap<u64, u64> {
+        self.handle.logs.old_logs()
+    }
+
     fn unfinished_write(&self) -> Option<u64> {
         self.handle.logs.unfinished_round()
     }

@@ -18,6 +18,7 @@ struct Kept<C: RaftTypeConfig> {
     drawn: u128,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
+    old_logs: BTreeMap<u64, u64>,
 }
 
 impl<C: RaftTypeConfig> Clone for MemGroups<C> {
@@ -41,8 +42,19 @@ impl<C: RaftTypeConfig> fmt::Debug for MemGroups<C> {
 impl<C: RaftTypeConfig> MemGroups<C> {
     /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
     pub fn new(seed: u64) -> Self {
-        let kept = Kept { drawn: u128::from(seed) << 64, records: BTreeMap::new(), stores: BTreeMap::new() };
+        let (records, stores, old_logs) = Default::default();
+        let kept = Kept { drawn: u128::from(seed) << 64, records, stores, old_logs };
         Self(Arc::new(Mutex::new(kept)))
+    }
+
+    /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open) takes.
+    pub fn mem_snapshots(&self, group: u64) -> MemSnapshots<C> {
+        self.of_group(group).1
+    }
+
+    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes long.
+    pub fn mark_old(&self, group: u64, bytes: u64) {
+        self.lock().old_logs.insert(group, bytes);
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept<C>> {
@@ -80,11 +92,15 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
     }
 
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<C>> {
-        Arc::new(self.of_group(group).1)
+        Arc::new(self.mem_snapshots(group))
     }
 
     async fn clear(&self, group: u64) -> Result<(), StorageError> {
         self.lock().stores.remove(&group);
         Ok(())
+    }
+
+    fn old_logs(&self) -> BTreeMap<u64, u64> {
+        self.lock().old_logs.clone()
     }
 }

@@ -1,6 +1,8 @@
 //! Snapshots and purges: when to build a snapshot, which entries may then be purged, and the installation of a leader's
 //! snapshot.
 
+use std::ops::Range;
+
 use super::append::Envelope;
 use super::state::{Installing, Role, WaitingKind};
 use super::{Engine, NUMBER_MAX};
@@ -27,6 +29,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn replace_snapshot(&mut self) -> bool {
         self.enter("replace_snapshot");
         self.state.applied.is_some() && self.build_snapshot()
+    }
+
+    /// Purges the entries that the snapshot covers, also those that would be kept behind it. A leader still keeps what its
+    /// followers need. Returns whether a purge was ordered.
+    pub fn trigger_purge(&mut self, now: Timestamp) -> bool {
+        self.enter("trigger_purge");
+        let Range { start, end: covered } = self.covered();
+        let end = self.pinned(now, covered);
+        let purges = end > start;
+        if purges {
+            self.purge_before(end);
+        }
+        purges
     }
 
     fn order_snapshot(&mut self) -> bool {
@@ -96,9 +111,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// so do those that followers still need. Entries are purged in groups of at least an eighth of the number that
     /// stays, so that not every applied entry causes a purge.
     pub(super) fn consider_purge(&mut self, now: Timestamp) {
-        let begin = self.state.log.purged().next_index();
+        let Range { start: begin, end: covered } = self.covered();
         let bite = (self.config.snapshot_keep_entries / 8).max(1);
-        let covered = self.state.snapshot.next_index().min(self.state.applied.next_index());
         let wanted = covered
             .saturating_sub(self.config.snapshot_keep_entries)
             .max(self.sizes.last_bytes(begin..covered, self.config.snapshot_keep_bytes));
@@ -114,6 +128,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !is_worth_it(end) {
             return;
         }
+        self.purge_before(end);
+    }
+
+    /// The entries of the log that the durable snapshot covers and that are applied.
+    fn covered(&self) -> Range<u64> {
+        let covered = self.state.snapshot.next_index().min(self.state.applied.next_index());
+        self.state.log.purged().next_index()..covered
+    }
+
+    fn purge_before(&mut self, end: u64) {
         let upto = self.state.log.get(end - 1).expect("what is applied and not purged is in the log");
         self.purge(upto);
     }

@@ -105,13 +105,12 @@ async fn nodes_create_a_group_from_one_list_and_one_that_lost_its_disk_creates_n
 
 /// Node 3, started again while the others are down. It has lost its snapshot of the group 7, and leads the group 8 alone.
 async fn alone_without_a_snapshot() -> (Cluster, Node) {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster { loses_snapshots: true, ..Cluster::default() };
     let nodes = cluster.start_three().await;
     let [first, _, third] = seven(&nodes).await;
     nodes[2].lead(8).await.unwrap();
     write(&first, 5).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // These state machines keep their snapshots only in memory.
     third.trigger().snapshot().await.unwrap();
     third.wait(Some(Duration::from_secs(5))).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
     for (id, node) in (1..).zip(nodes) {

@@ -5,6 +5,7 @@
 mod destroying;
 mod disks;
 mod idle;
+mod idle_logs;
 mod leaders;
 mod members;
 
@@ -72,6 +73,10 @@ impl GroupStore<Types> for Slow {
         self.0.clear(group).await
     }
 
+    fn old_logs(&self) -> BTreeMap<u64, u64> {
+        self.0.old_logs()
+    }
+
     fn unfinished_write(&self) -> Option<u64> {
         (self.2 && self.1.unflushed() > 0).then_some(1)
     }
@@ -85,6 +90,10 @@ struct Cluster {
     /// The stores that were opened last.
     opened: BTreeMap<u64, Weak<MemGroups<Types>>>,
     spread_leaders: bool,
+    /// Whether the nodes take no snapshots by themselves.
+    keeps_logs: bool,
+    /// Whether a node loses its snapshots when it stops.
+    loses_snapshots: bool,
     own_disk: MemDisk<Types>,
 }
 
@@ -93,17 +102,22 @@ impl Cluster {
         let disk = Arc::new(self.disks.entry(id).or_insert_with(|| MemGroups::new(id)).clone());
         self.opened.insert(id, Arc::downgrade(&disk));
         let network = Arc::new(self.router.factory(id, Env::tokio()));
+        let kept = (!self.loses_snapshots).then(|| self.disks[&id].clone());
+        let snapshots = move |group| kept.as_ref().map(|disk| disk.mem_snapshots(group)).unwrap_or_default();
         let mut parts = MultiParts::new(
             id,
             address(id),
             Arc::new(Slow(disk, self.own_disk.clone(), id == 1)),
             network,
             self.router.mailboxes(id, address(id)),
-            Box::new(|_, _| Box::new(MemStateMachine::<Types, Sum>::new())),
+            Box::new(move |group, _| Box::new(MemStateMachine::<Types, Sum>::open(snapshots(group)))),
         );
         parts.spread_leaders = self.spread_leaders;
         // After a snapshot, the log still has the last membership.
         parts.config.snapshot_keep_entries = 3;
+        if self.keeps_logs {
+            (parts.config.snapshot_every_entries, parts.config.snapshot_every_bytes) = (None, None);
+        }
         Node::start(parts).await.unwrap()
     }
 

@@ -293,6 +293,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     Triggered::Elect => self.engine.trigger_elect(now),
                     Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
                     Triggered::Snapshot => self.engine.trigger_snapshot(),
+                    Triggered::Purge => self.engine.trigger_purge(now),
                     Triggered::ForgetLeader => self.engine.forget_leader(),
                     Triggered::DoubtLeader => self.engine.doubt_leader(now),
                 };

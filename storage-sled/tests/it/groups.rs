@@ -73,3 +73,26 @@ async fn a_recovery_makes_the_node_the_only_member_of_its_groups_and_skips_those
         [(1, new.replica.store_id)]
     );
 }
+
+#[tokio::test]
+async fn a_log_is_old_when_others_have_filled_two_segments_since_and_until_it_is_purged() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let [idle, tiny, busy, new] = [7, 8, 9, 10].map(|group| store.log(group));
+    append(&idle, run(1, 0..100, 1_000)).await;
+    append(&tiny, run(1, 0..2, 1_000)).await;
+    assert_eq!(store.old_logs(), [].into());
+    for first in (0..40).step_by(2) {
+        append(&busy, run(1, first..first + 2, 100_000)).await;
+    }
+    append(&new, run(1, 0..100, 1_000)).await;
+    let old = store.old_logs();
+    assert_eq!(old.keys().collect::<Vec<_>>(), [&7, &9]);
+    assert!((100_000..110_000).contains(&old[&7]), "{old:?}");
+
+    drop((idle, tiny, busy, new, store));
+    let store = open(dir.path());
+    assert_eq!(store.old_logs(), old, "after a restart");
+    flushed(|io| store.log(7).purge(crate::support::id(1, 99), io)).await.unwrap();
+    assert_eq!(store.old_logs().keys().collect::<Vec<_>>(), [&9]);
+}

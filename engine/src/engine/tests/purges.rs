@@ -270,3 +270,23 @@ fn a_log_that_was_purged_to_its_end_weighs_nothing() {
     snapshot(&mut node);
     assert_eq!((node.engine.purged(), node.engine.log_bytes()), (last, 0));
 }
+
+#[test]
+fn a_purge_on_request_keeps_only_what_a_follower_needs_or_no_snapshot_covers() {
+    let mut node = leader(EngineConfig { snapshot_keep_entries: 100, ..config(1) }, 20);
+    let position = node.position();
+    let tenth = node.engine.last_log_id().map(|last| LogId { index: 10, ..last });
+    node.report(3, tenth, position);
+    assert!(!node.engine.trigger_purge(node.now), "there is no snapshot");
+    snapshot(&mut node);
+    let covered = node.engine.applied().map(|id| id.index);
+    propose(&mut node, 5);
+    assert_eq!(purged(&node), None);
+
+    assert!(node.engine.trigger_purge(node.now));
+    assert_eq!(purged(&node), Some(10), "node 3 needs the others");
+    node.report(3, node.engine.last_log_id(), position);
+    assert!(node.engine.trigger_purge(node.now));
+    assert_eq!(purged(&node), covered);
+    assert!(!node.engine.trigger_purge(node.now), "nothing is left to purge");
+}

@@ -16,7 +16,7 @@ use super::super::chance::Chance;
 use super::super::clock::{NodeClock, sleep};
 use super::super::observer::Observer;
 use super::super::tasks::Process;
-use super::{Numbers, Types};
+use super::{GROUPS, Numbers, Types};
 
 /// How long the start of a node may take.
 const START: Duration = Duration::from_secs(60);
@@ -81,7 +81,12 @@ impl GroupServer<Types> for Answers {
 impl Nodes {
     pub(super) fn new(chance: Chance, observer: Observer) -> Self {
         let count = chance.draw(|rng| rng.random_range(3..=5));
-        let stores = (1..=count).map(|id| (id, MemGroups::new(id))).collect();
+        let stores: BTreeMap<_, _> = (1..=count).map(|id| (id, MemGroups::new(id))).collect();
+        // Half of the replicas take a snapshot and purge their whole log when they are idle.
+        for store in stores.values() {
+            let old = GROUPS.filter(|_| chance.draw(Rng::random));
+            old.for_each(|group| store.mark_old(group, u64::MAX));
+        }
         Self { chance, observer, router: MemRouter::new(), stores, lives: Mutex::default() }
     }
 
@@ -121,10 +126,12 @@ impl Nodes {
         let mut parts = MultiParts::new(
             id,
             address(id),
-            store,
+            store.clone(),
             network,
             Arc::new(OfProcess { mailboxes: self.router.mailboxes(id, address(id)), env: env.clone() }),
-            Box::new(|_, _| Box::new(MemStateMachine::<Types, Numbers>::new())),
+            Box::new(move |group, _| {
+                Box::new(MemStateMachine::<Types, Numbers>::open(store.mem_snapshots(group)))
+            }),
         );
         (parts.env, parts.spread_leaders) = (env.clone(), true);
         // There are fewer tickets than groups, so that some groups always wait to campaign.

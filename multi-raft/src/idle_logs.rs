@@ -1,0 +1,104 @@
+//! Lets idle groups take a snapshot and purge their logs, if these keep old parts of the node's store in use. A group that gets no
+//! more writes never reaches its own limits for a snapshot. With thousands of such groups, their entries would fill the disk, and
+//! every start would apply them again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft_adapters::{LogIdOf, RaftTypeConfig};
+
+use crate::multi::Inner;
+
+/// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry since the last time.
+const CHECK_EVERY: u64 = 30;
+/// After how many checks it is tried again, if the log is still old: a follower may have needed it, or the snapshot has failed.
+const RETRY_AFTER: u64 = 120;
+/// How many groups build such a snapshot at the same time.
+const AT_ONCE: usize = 16;
+/// For how many rounds a snapshot is waited for.
+const LONGEST_SNAPSHOT: u64 = 60;
+/// How long a state machine may take to show its snapshot. The other work of upkeep waits meanwhile.
+const ANSWER_WITHIN: Duration = Duration::from_millis(50);
+
+/// The groups with old logs, and what is done about them.
+pub(crate) struct IdleLogs<C: RaftTypeConfig> {
+    /// The last entry of each at the last check, and at how many checks before it was the same.
+    seen: BTreeMap<u64, (LogIdOf<C>, u64)>,
+    /// The idle ones that wait for their turn, with the bytes of their logs.
+    waiting: BTreeMap<u64, u64>,
+    building: Vec<Building<C>>,
+}
+
+/// A group whose log is purged when its snapshot covers this entry, or in this round at the latest.
+struct Building<C: RaftTypeConfig> {
+    group: u64,
+    covers: Option<LogIdOf<C>>,
+    last_round: u64,
+}
+
+impl<C: RaftTypeConfig> IdleLogs<C> {
+    pub(crate) fn new() -> Self {
+        Self { seen: BTreeMap::new(), waiting: BTreeMap::new(), building: Vec::new() }
+    }
+
+    /// Called in each round of upkeep. It does not wait for the disk.
+    pub(crate) async fn shorten(&mut self, inner: &Inner<C>, round: u64) {
+        let config = &inner.parts.config;
+        // Without any of these limits, the application wants to keep its logs.
+        if config
+            .snapshot_every_entries
+            .or(config.snapshot_every_bytes)
+            .or(config.snapshot_interval_ms)
+            .is_none()
+        {
+            return;
+        }
+        if round.is_multiple_of(CHECK_EVERY) {
+            self.find_idle(inner);
+        }
+        self.purge(inner, round).await;
+        self.begin_snapshots(inner, round).await;
+    }
+
+    fn find_idle(&mut self, inner: &Inner<C>) {
+        let before = std::mem::take(&mut self.seen);
+        for (group, bytes) in inner.parts.store.old_logs() {
+            let last = inner.running(group).and_then(|running| running.raft.metrics().borrow().last_log);
+            let Some(last) = last else { continue };
+            let unchanged = before.get(&group).filter(|(seen, _)| *seen == last);
+            let checks = unchanged.map_or(0, |(_, checks)| checks + 1);
+            self.seen.insert(group, (last, checks));
+            if checks % RETRY_AFTER == 1 {
+                self.waiting.insert(group, bytes);
+            }
+        }
+        self.waiting.retain(|group, _| self.seen.get(group).is_some_and(|(_, checks)| *checks > 0));
+    }
+
+    async fn begin_snapshots(&mut self, inner: &Inner<C>, round: u64) {
+        while self.building.len() < AT_ONCE
+            && let Some((group, log_bytes)) = self.waiting.pop_first()
+        {
+            let Some(running) = inner.running(group) else { continue };
+            let applied = running.raft.metrics().borrow().applied;
+            // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what the present one
+            // covers is purged.
+            let present = inner.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
+            let pays = matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes));
+            let begun = pays && running.raft.trigger().snapshot().await == Ok(true);
+            let covers = applied.filter(|_| begun);
+            self.building.push(Building { group, covers, last_round: round + LONGEST_SNAPSHOT });
+        }
+    }
+
+    async fn purge(&mut self, inner: &Inner<C>, round: u64) {
+        for building in std::mem::take(&mut self.building) {
+            let Some(running) = inner.running(building.group) else { continue };
+            if running.raft.metrics().borrow().snapshot < building.covers && round < building.last_round {
+                self.building.push(building);
+            } else if running.raft.trigger().purge().await == Ok(true) {
+                tracing::debug!(group = building.group, "the log of an idle group is purged");
+            }
+        }
+    }
+}
