@@ -582,7 +582,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
                 let admitted = running.admitted();
                 match inner.ask_leader(&running, GroupQuestion::Leave).await {
                     // None of the nodes that it has asked can have admitted it.
-                    Err(GroupError::NoReplica { .. }) if running.identity.record().group_id.is_none() => {}
+                    Err(GroupError::NoReplica { .. }) if admitted.is_none() => {}
                     asked => asked?,
                 }
                 match inner.remove_unless_admitted(&running, GroupStage::Removed, admitted).await? {

@@ -109,6 +109,11 @@ impl<C: RaftTypeConfig> Running<C> {
         membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me)).map(|member| member.admitted)
     }
 
+    /// Whether neither an answer nor its log has told this replica that it was admitted. Either may come without the other.
+    pub(crate) fn was_never_admitted(&self) -> bool {
+        self.identity.record().group_id.is_none() && self.admitted().is_none()
+    }
+
     /// When this replica last asked to be admitted.
     pub(crate) fn asked_at(&self) -> Option<Timestamp> {
         *self.asked.at.lock().unwrap_or_else(PoisonError::into_inner)

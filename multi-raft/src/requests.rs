@@ -226,13 +226,13 @@ impl<C: RaftTypeConfig> Inner<C> {
     ) -> Result<(), GroupError> {
         let (group, env) = (running.group, &self.parts.env);
         let end = env.now() + self.patience();
-        let members = running.others();
-        let mut others = members.iter().cloned().cycle();
-        let mut named = None;
+        let (mut named, mut turns) = (None, 0..);
         // Those that have no replica of the group.
         let mut without = BTreeSet::new();
         loop {
-            let mut asked_now = None;
+            // The members may change meanwhile.
+            let (members, mut asked_now) = (running.others(), None);
+            let next_member = || members.get(turns.next()? % members.len().max(1)).cloned();
             let reply = if running.leads() {
                 let group_id = running.identity.record().group_id.unwrap_or_default();
                 match question {
@@ -246,7 +246,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                     }
                     _ => return self.destroy_led(running).await,
                 }
-            } else if let Some(node) = named.take().or_else(|| others.next()) {
+            } else if let Some(node) = named.take().or_else(next_member) {
                 let identity = running.identity.identity();
                 let request = GroupRequest {
                     group,
@@ -277,8 +277,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                 GroupReply::Joining => STILL_JOINING.to_owned(),
                 GroupReply::NoReplica { reason } => {
                     without.extend(asked_now);
-                    let admitted = running.identity.record().group_id.is_some();
-                    if !admitted && members.iter().all(|member| without.contains(member)) {
+                    if running.was_never_admitted() && members.iter().all(|member| without.contains(member)) {
                         return Err(GroupError::NoReplica { group });
                     }
                     reason

@@ -206,3 +206,34 @@ async fn a_shutdown_waits_for_groups_that_are_being_created_and_for_nobody_who_d
     assert_eq!(cluster.opened[&2].strong_count(), 0);
     drop((first, third));
 }
+
+/// `simulate --groups` found this with a voter, whose group then had no quorum for ever.
+#[tokio::test(start_paused = true)]
+async fn a_member_that_got_no_answer_to_its_join_leaves_only_when_the_group_has_removed_it() {
+    let mut cluster = Cluster::default();
+    let [first, second, third] = cluster.start_three().await;
+    first.lead(7).await.unwrap();
+    cluster.router.set_faults(|message: &Transit<u64>| match message {
+        Transit { kind: MessageKind::ReadIndex, to: 2, reply: true, .. } => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    let joined = tokio::time::timeout(Duration::from_secs(5), second.join_as_learner(7, vec![address(1)]));
+    assert!(joined.await.is_err() && second.group(7).unwrap().is_initialized());
+
+    // The only member that node 2 knows leaves meanwhile.
+    cluster.router.partition(&[2], &[1, 3]);
+    let remaining = third.join(7, vec![address(1)]).await.unwrap();
+    remaining.wait_for_event(|m| m.membership.membership.is_voter(&3)).await.unwrap();
+    first.leave(7).await.unwrap();
+    cluster.router.heal();
+    cluster.router.clear_faults();
+    cluster.router.cut(3, 2);
+
+    let reconnect = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.router.heal();
+    };
+    tokio::join!(second.leave(7), reconnect).0.unwrap();
+    let members = remaining.metrics().borrow().membership.membership.to_string();
+    assert_eq!(members, "{3}");
+}
