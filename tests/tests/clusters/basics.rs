@@ -6,9 +6,9 @@ use futures::FutureExt;
 use openraft_adapters::Env;
 use openraft_adapters::memory::{Fate, Transit};
 use openraft_core::{
-    Config, Fatal, InitializeError, ReadIndexError, ReadPolicy, ServerState, TransferError, WriteError,
+    Config, Fatal, InitializeError, Raft, ReadIndexError, ReadPolicy, ServerState, TransferError, WriteError,
 };
-use openraft_tests::cluster::{Cluster, initial};
+use openraft_tests::cluster::{Cluster, Names, initial};
 
 fn config() -> Config {
     Config { snapshot_every_entries: None, ..Config::default() }
@@ -357,22 +357,22 @@ async fn reads_that_wait_together_are_served_together() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_linearizable_read_takes_one_round_trip_however_many_clients_read() {
+/// Asserts that `operation` on the leader takes one round trip between nodes that are 20 ms apart, with 1, 8 and 32 clients.
+async fn takes_one_round_trip(operation: impl AsyncFn(&Raft<Names>)) {
     let cluster = Cluster::start(3, Config::default()).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.raft(cluster.leader().await);
     let one_way = Duration::from_millis(10);
     cluster.router.set_faults(move |_: &Transit<u64>| Fate::Delay(one_way));
-    cluster.raft(leader).client_write("x".into()).await.unwrap();
+    leader.client_write("x".into()).await.unwrap();
     let env = Env::tokio();
     for clients in [1, 8, 32] {
         let client = async |first: u64| {
-            // Clients that do not begin together: each comes while the heartbeats of others are under way.
+            // Clients that do not begin together: each comes while the messages of others are under way.
             env.sleep(Duration::from_micros(700 * first)).await;
             let mut longest = Duration::ZERO;
             for _ in 0..30 {
                 let began = env.now();
-                cluster.raft(leader).ensure_linearizable(ReadPolicy::ReadIndex).await.unwrap();
+                operation(leader).await;
                 longest = longest.max(env.now().since(began));
             }
             longest
@@ -380,4 +380,20 @@ async fn a_linearizable_read_takes_one_round_trip_however_many_clients_read() {
         let longest = futures::future::join_all((0..clients).map(client)).await.into_iter().max();
         assert!(longest < Some(2 * one_way + Duration::from_millis(3)), "{clients} clients: {longest:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_linearizable_read_takes_one_round_trip_however_many_clients_read() {
+    takes_one_round_trip(async |leader| {
+        leader.ensure_linearizable(ReadPolicy::ReadIndex).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_takes_one_round_trip_however_many_clients_write() {
+    takes_one_round_trip(async |leader| {
+        leader.client_write("x".into()).await.unwrap();
+    })
+    .await;
 }
