@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use tokio::sync::mpsc;
@@ -90,14 +89,14 @@ impl Queue {
 ///
 /// The body is polled only while the connection can take data. So if the receiver is slow, a bounded queue becomes
 /// full, and its sender must wait.
+#[derive(Debug)]
 pub(crate) struct FrameBody {
     queue: Queue,
     /// The piece to send before those in the queue: either the first one of the body, or one that was taken from the
     /// queue and is too large to be joined.
     next: Option<Piece>,
-    /// Set when the queue was empty. The first message then wakes the task, and those that other tasks are about to send should go
-    /// with it. So this lets them run.
-    yielding: Option<BoxFuture<'static, ()>>,
+    /// Whether the queue was empty when the body was last polled.
+    was_empty: bool,
     ended: bool,
     /// Counts what is sent.
     counters: Option<(Arc<Counters>, StreamKind)>,
@@ -116,7 +115,7 @@ impl FrameBody {
     }
 
     fn new(queue: Queue) -> Self {
-        Self { queue, next: None, yielding: None, ended: false, counters: None }
+        Self { queue, next: None, was_empty: false, ended: false, counters: None }
     }
 
     /// A body of exactly these bytes.
@@ -149,16 +148,17 @@ impl Body for FrameBody {
         if self.ended {
             return Poll::Ready(None);
         }
-        if let Some(yielding) = &mut self.yielding {
-            ready!(yielding.as_mut().poll(cx));
-            self.yielding = None;
+        if std::mem::take(&mut self.was_empty) {
+            // The first message has woken this task. Those that other tasks are about to send go with it.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
         let first = match self.next.take() {
             Some(piece) => Poll::Ready(Some(piece)),
             None => self.queue.poll_next(cx),
         };
         let Poll::Ready(first) = first else {
-            self.yielding = Some(Box::pin(tokio::task::yield_now()));
+            self.was_empty = true;
             return Poll::Pending;
         };
         let Some(Piece { bytes: first, since: mut oldest }) = first else {

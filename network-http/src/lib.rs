@@ -9,9 +9,9 @@
 //! - `repair`: how a node asks for what is damaged on its own disk.
 //! - `transfers`: the limits for snapshots, and how far each of them is.
 //! - `client`: [`HttpNetwork`], and the three connections to each peer.
-//! - `server`: [`serve`], and the streams of peers.
+//! - `server`: [`serve`], and one task for each stream of a peer.
 //! - `tls`: [`Tls`], the certificates of both sides.
-//! - `one_task`: runs a connection and its streams in one task. `gather`: writes their frames to the socket together.
+//! - `gather`: writes the frames of a connection to its socket together.
 //! - [`HttpOptions`] and [`ServerLimits`]: every time and size that can be set.
 //!
 //! # On the wire
@@ -60,7 +60,6 @@ mod gather;
 #[cfg(test)]
 mod golden;
 mod handshake;
-mod one_task;
 mod options;
 mod repair;
 mod server;

@@ -1,5 +1,6 @@
 //! Opens a stream on a new connection: starts HTTP/2, and does the handshake.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::{Method, Request, StatusCode, Uri};
@@ -9,14 +10,14 @@ use hyper::rt::Executor;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use openraft_adapters::{Identity, NetworkError};
 use openraft_engine::{ClusterVersion, NodeId, Replica};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::bulk;
-use crate::OwnedTask;
 use crate::body::{FrameBody, FrameReader};
 use crate::frame::Kind;
 use crate::handshake::{self, Answer, Refusal};
-use crate::one_task::OneTask;
+use crate::lock;
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
 use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION};
@@ -81,9 +82,28 @@ pub(crate) fn post<B>(target: &str, address: &str, path: &str, body: B) -> Resul
     })
 }
 
+/// Runs the tasks that hyper starts for one connection.
+#[derive(Clone, Default)]
+struct Tasks(Arc<Mutex<JoinSet<()>>>);
+
+impl<F> Executor<F> for Tasks
+where
+    F: Future + Send + 'static,
+{
+    fn execute(&self, task: F) {
+        lock(&self.0).spawn(async {
+            task.await;
+        });
+    }
+}
+
 /// Keeps a connection open. When this is dropped, the connection closes at once, even if a request has not ended.
-pub(crate) struct OpenConnection {
-    _task: OwnedTask,
+pub(crate) struct OpenConnection(Tasks);
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        lock(&self.0.0).abort_all();
+    }
 }
 
 /// Starts HTTP/2 on a connection, without waiting for the peer. With `pings`, the connection breaks if the peer does
@@ -99,9 +119,8 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (task, connection_and_requests) = OneTask::new();
-    let open = OpenConnection { _task: OwnedTask::spawn(connection_and_requests) };
-    let (sender, connection) = http2::Builder::new(task.clone())
+    let open = OpenConnection(Tasks::default());
+    let (sender, connection) = http2::Builder::new(open.0.clone())
         .timer(TokioTimer::new())
         .initial_stream_window_size(options.stream_window)
         .initial_connection_window_size(options.connection_window)
@@ -113,7 +132,7 @@ where
         .await
         .map_err(|e| no_node(target, &e))?;
     let name = target.to_owned();
-    task.execute(async move {
+    open.0.execute(async move {
         if let Err(error) = connection.await {
             tracing::debug!(target = name, %error, "a connection ended");
         }

@@ -28,6 +28,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tower_service::Service;
 
+use super::one_task::OneTask;
 use super::places::ConnectionPlace;
 use super::requests::Requests;
 use super::{Node, Phase, peer_stream, reached};
@@ -35,7 +36,6 @@ use crate::body::FrameBody;
 use crate::frame::Kind;
 use crate::handshake::{self, Refusal};
 use crate::lock;
-use crate::one_task::OneTask;
 use crate::options::{HTTP2_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, ServerLimits};
 use crate::repair::{self, Answer, RepairRequest, Wanted};
 use crate::tls::{Connection, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
@@ -76,8 +76,6 @@ impl From<Failed> for BoxError {
 pub(super) struct Origin {
     /// The address of the other end.
     pub(super) remote: SocketAddr,
-    /// The task of the connection.
-    pub(super) task: OneTask,
     /// Held while the connection serves clients: when the server stops, it waits for them. A peer's connection drops
     /// it, so that the stop does not wait for peers.
     busy: Mutex<Option<mpsc::Sender<()>>>,
@@ -131,10 +129,8 @@ pub(super) async fn run<C, S, B>(
     };
     let plain_text = node.tls.as_ref().filter(|_| stream.shown().is_none());
     let _in_plain_text = plain_text.map(|tls| tls.in_plain_text(remote.ip()));
-    let (task, connection_and_requests) = OneTask::new();
     let origin = Arc::new(Origin {
         remote,
-        task,
         busy: Mutex::new(Some(busy)),
         place,
         refused: Notify::new(),
@@ -142,36 +138,34 @@ pub(super) async fn run<C, S, B>(
     });
     let (limits, phase, of_requests) = (node.limits.clone(), node.phase.clone(), origin.clone());
     let handler = move |request| handle(request, node.clone(), app.clone(), of_requests.clone()).boxed();
-    start(stream, Box::new(handler), limits, phase, origin);
-    connection_and_requests.await;
+    in_one_task(stream, Box::new(handler), limits, phase, origin).await;
 }
 
-/// Adds the connection to its task. Nothing here is generic, so hyper's server is compiled once for all applications.
-fn start(
+/// Runs the connection and its short requests. Nothing here is generic, so hyper's server is compiled once for all applications.
+fn in_one_task(
     stream: Connection,
     handler: Handler,
     limits: ServerLimits,
     phase: watch::Receiver<Phase>,
     origin: Arc<Origin>,
-) {
-    origin.task.clone().add(Box::pin(serve(stream, handler, limits, phase, origin)));
+) -> BoxFuture<'static, ()> {
+    let (task, connection_and_requests) = OneTask::new();
+    task.add(Box::pin(serve(stream, handler, Requests::new(task.clone()), limits, phase, origin)));
+    connection_and_requests
 }
 
 async fn serve(
     stream: Connection,
     handler: Handler,
+    requests: Requests,
     limits: ServerLimits,
     phase: watch::Receiver<Phase>,
     origin: Arc<Origin>,
 ) {
     let (remote, used) = (origin.remote, &AtomicBool::new(false));
-    let requests = Requests::new(origin.task.clone());
-    let builder = builder(&limits, requests.clone());
+    let builder = builder(&limits, requests);
     let service = service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
-        if StreamKind::from_path(request.uri().path()).is_some() {
-            requests.next_is_short();
-        }
         handler(request)
     });
     let connection = builder.serve_connection(TokioIo::new(stream), service);

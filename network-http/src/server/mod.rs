@@ -2,7 +2,7 @@
 //!
 //! - this file: the parts of a server, how it accepts connections, and how it stops.
 //! - `connection`: one connection, and where each of its requests goes.
-//! - `requests`: in which task each request runs.
+//! - `requests`: in which task each request runs. `one_task`: runs requests in the task of their connection.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `cores`: the core of each group.
 //! - `peer_stream`: one stream of a peer, from the handshake to its end. After the handshake, `append`, `control` or
@@ -15,6 +15,7 @@ mod control;
 mod cores;
 mod in_order;
 mod intake;
+mod one_task;
 mod peer_stream;
 mod places;
 mod requests;

@@ -114,7 +114,7 @@ impl<C: RaftTypeConfig> PeerStream<C> {
     }
 }
 
-/// Begins to serve a stream, in the task of its connection, and returns the body of the response.
+/// Begins to serve a stream and returns the body of the response.
 pub(super) fn open<C: RaftTypeConfig>(
     lane: StreamKind,
     request: Request<Incoming>,
@@ -122,15 +122,14 @@ pub(super) fn open<C: RaftTypeConfig>(
     origin: Arc<Origin>,
 ) -> FrameBody {
     let (outbound, response) = FrameBody::bounded(QUEUED_ANSWERS);
-    let task = origin.task.clone();
-    task.add(Box::pin(async move {
+    crate::spawn(async move {
         let cut = reached(node.phase.clone(), Phase::Cut);
         tokio::select! {
             biased;
             () = cut => {}
             () = serve(lane, request, outbound, &node, &origin) => {}
         }
-    }));
+    });
     response
 }
 

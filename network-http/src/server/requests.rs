@@ -1,8 +1,11 @@
 //! `Requests`: decides in which task each request of an HTTP/2 connection runs.
 //!
-//! Short requests cost least in the [task of their connection](crate::one_task). But a handler that computes or blocks for long
+//! Short requests cost least in the [task of their connection](super::one_task). But a handler that computes or blocks for long
 //! would delay all others there. So each request gets a task of its own, until the handlers of this connection have shown that they
 //! are short, and again after they have taken long.
+//!
+//! The stream of a peer is the first request of its connection, and so has its own task. It needs one: it lets the tasks of other
+//! groups run before it sends, so that their messages go together.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use hyper::rt::Executor;
 
-use crate::one_task::OneTask;
+use super::one_task::OneTask;
 
 /// How long a short request occupies a thread at most, on average. The time in which it waits does not count.
 const SHORT_US: u32 = 100;
@@ -48,11 +51,6 @@ impl Requests {
     /// For the connection that runs in `task`.
     pub(super) fn new(task: OneTask) -> Self {
         Self { task, excess: Arc::new(Excess(MAX_EXCESS_US.into())) }
-    }
-
-    /// The next request runs in the connection's task, because no handler of the application serves it.
-    pub(super) fn next_is_short(&self) {
-        self.excess.0.store(0, Relaxed);
     }
 
     fn start(&self, mut request: BoxFuture<'static, ()>) {
@@ -120,7 +118,7 @@ mod tests {
         let (futures, connection) = OneTask::new();
         let (requests, connection) = (Requests::new(futures), tokio::spawn(connection).id());
         assert_ne!(task_of_request(&requests, Duration::ZERO).await, connection);
-        requests.next_is_short();
+        requests.excess.0.store(0, Relaxed);
         assert_eq!(task_of_request(&requests, Duration::from_millis(11)).await, connection);
         assert_ne!(task_of_request(&requests, Duration::ZERO).await, connection);
     }

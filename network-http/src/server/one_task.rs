@@ -1,8 +1,8 @@
-//! `OneTask`: runs a connection and its streams in one task.
+//! `OneTask`: runs a connection and its requests in one task.
 //!
-//! hyper starts a task for each stream of HTTP/2, besides that of the connection. These tasks share one lock and wake each other for
+//! hyper starts a task for each request of HTTP/2, besides that of the connection. These tasks share one lock and wake each other for
 //! every message, which also wakes further threads of the runtime. In one task they take turns without either cost. And if many
-//! streams have an answer at the same time, the connection comes last and writes all answers together.
+//! requests have an answer at the same time, the connection comes last and writes all answers together.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -14,7 +14,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt};
 use futures::task::AtomicWaker;
-use hyper::rt::Executor;
 use tokio::sync::mpsc;
 
 /// How often the futures are polled in a row, before other tasks may run.
@@ -22,12 +21,12 @@ const MAX_POLLS: usize = 16;
 
 /// Adds futures to one task. Clones add to the same task.
 #[derive(Clone)]
-pub(crate) struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+pub(super) struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl OneTask {
     /// Returns the handle, and the future that polls everything which is added. It ends when all that has ended and all handles
     /// were dropped. A panic ends only the future that has panicked.
-    pub(crate) fn new() -> (Self, BoxFuture<'static, ()>) {
+    pub(super) fn new() -> (Self, BoxFuture<'static, ()>) {
         let (sender, mut added) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         let all = stream::poll_fn(move |context| added.poll_recv(context))
             .for_each_concurrent(None, |future| AssertUnwindSafe(future).catch_unwind().map(drop));
@@ -35,14 +34,8 @@ impl OneTask {
     }
 
     /// Adds a future. If the task was aborted, the future is dropped.
-    pub(crate) fn add(&self, future: BoxFuture<'static, ()>) {
+    pub(super) fn add(&self, future: BoxFuture<'static, ()>) {
         let _ = self.0.send(future);
-    }
-}
-
-impl<F: Future + Send + 'static> Executor<F> for OneTask {
-    fn execute(&self, future: F) {
-        self.add(future.map(drop).boxed());
     }
 }
 
@@ -101,6 +94,10 @@ mod tests {
 
     use super::*;
 
+    fn add(futures: &OneTask, future: impl Future + Send + 'static) {
+        futures.add(future.map(drop).boxed());
+    }
+
     /// Stands for the runtime: polls a task, and counts how often the task asks for this.
     #[derive(Default)]
     struct Runtime(AtomicUsize);
@@ -125,8 +122,8 @@ mod tests {
     fn futures_wake_each_other_without_the_runtime_and_others_wake_the_task() {
         let (runtime, (futures, mut task)) = (Arc::<Runtime>::default(), OneTask::new());
         let [(outside, first), (pass, second), (answer, mut answered)] = [(); 3].map(|()| oneshot::channel());
-        futures.execute(async { answer.send(second.await.unwrap() + 1) });
-        futures.execute(async { pass.send(first.await.unwrap() + 1) });
+        add(&futures, async { answer.send(second.await.unwrap() + 1) });
+        add(&futures, async { pass.send(first.await.unwrap() + 1) });
         assert_eq!((runtime.poll(&mut task), runtime.wakes()), (Poll::Pending, 0));
 
         outside.send(0).unwrap();
@@ -141,10 +138,13 @@ mod tests {
     #[test]
     fn a_future_that_always_has_work_lets_other_tasks_run() {
         let (runtime, (futures, mut task)) = (Arc::<Runtime>::default(), OneTask::new());
-        futures.execute(poll_fn(|context| {
-            context.waker().wake_by_ref();
-            Poll::<()>::Pending
-        }));
+        add(
+            &futures,
+            poll_fn(|context| {
+                context.waker().wake_by_ref();
+                Poll::<()>::Pending
+            }),
+        );
         for polls in 1..=3 {
             assert_eq!((runtime.poll(&mut task), runtime.wakes()), (Poll::Pending, polls));
         }
@@ -155,8 +155,8 @@ mod tests {
         let (runtime, (futures, mut task)) = (Arc::<Runtime>::default(), OneTask::new());
         let (held, dropped) = oneshot::channel::<()>();
         let (answer, mut answered) = oneshot::channel();
-        futures.execute(async { answer.send(dropped.await.is_err()) });
-        futures.execute(async move { panic!("a defect in a handler that holds {held:?}") });
+        add(&futures, async { answer.send(dropped.await.is_err()) });
+        add(&futures, async move { panic!("a defect in a handler that holds {held:?}") });
         drop(futures);
         assert_eq!(runtime.poll(&mut task), Poll::Ready(()));
         assert_eq!(answered.try_recv(), Ok(true));
@@ -166,7 +166,7 @@ mod tests {
     async fn no_wake_from_another_thread_is_lost() {
         let (futures, task) = OneTask::new();
         let (ask, mut asked) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
-        futures.execute(async move {
+        add(&futures, async move {
             while let Some(answer) = asked.recv().await {
                 answer.send(()).unwrap();
             }
