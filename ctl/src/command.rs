@@ -61,7 +61,7 @@ pub enum Command {
     ///
     /// Changes nothing, except that a directory of release 0.1.0 gets the form of this release, as at a start; `go-back` undoes this.
     Doctor(DoctorOptions),
-    /// Save the data when a majority of the nodes is permanently lost.
+    /// Save the data when most nodes are permanently lost.
     ///
     /// Reads the directories of stopped nodes. Shows what each contains, and which one has most. Changes nothing. With --new-cluster, the node of that directory becomes the only member of a
     /// new cluster, with all its data. docs/recovery.md explains each step.
