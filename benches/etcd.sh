@@ -4,8 +4,9 @@
 #   benches/etcd.sh                                    # all of it, about 5 minutes
 #   ROUNDS=1 SECONDS_EACH=2 CLIENTS="64" benches/etcd.sh
 #
-# A round starts one system, puts every kind of load on it and stops it, then does the same with the next; the table shows
-# medians of ROUNDS. Both systems are used over HTTP/2 through the same library: etcd with gRPC, raft-kv with its own requests.
+# A round starts all systems, and gives each kind of load to one directly after the other, while the others are idle. The speed of a
+# shared machine changes within seconds, so only such neighbours are compared. The table shows the medians of ROUNDS, also for ratios.
+# Both systems are used over HTTP/2 through the same library: etcd with gRPC, raft-kv with its own requests.
 # All clients use the leader, and each has one request under way. They share CONNECTIONS (10), which suits etcd best: with one
 # for each of 1,000 clients, it needs half as much processor time again for a put. Reads are linearizable.
 # The floor is `kv-floor`: three processes that make puts durable on a majority, without Raft or a state machine.
@@ -15,8 +16,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-rounds=${ROUNDS:-3}
-seconds=${SECONDS_EACH:-3}
+rounds=${ROUNDS:-7}
+seconds=${SECONDS_EACH:-1}
 read -ra clients <<<"${CLIENTS:-1 64 256 1000}"
 connections=${CONNECTIONS:-10}
 target=${CARGO_TARGET_DIR:-target}
@@ -45,6 +46,8 @@ end_all() {
 
 # Ports of their own: node N has $base + N for clients, and etcd $base + 10 + N for its peers.
 base=$((20000 + RANDOM % 10000))
+# For each system: its base, and the ids of its processes.
+declare -A bases servers
 
 start_etcd() {
     local n cluster=
@@ -96,7 +99,7 @@ leads_floor() {
 
 # Prints the port of the node that leads, once there is one.
 leader() {
-    local n end=$((SECONDS + 30))
+    local n base=${bases[$1]} end=$((SECONDS + 30))
     while [ "$SECONDS" -lt "$end" ]; do
         for n in 1 2 3; do
             if "leads_$1" $((base + n)) 2>/dev/null; then
@@ -110,56 +113,74 @@ leader() {
     return 1
 }
 
-# Puts load on the system $1: OPERATION CLIENTS. A minute more than it needs is a failure.
+# Puts load on a system: SYSTEM OPERATION CLIENTS. A minute more than it needs is a failure.
 load() {
     local port
     port=$(leader "$1")
     timeout $((${seconds%.*} + 60)) "$load" --system "${1/floor/raft-kv}" --target "127.0.0.1:$port" --operation "$2" \
-        --clients "$3" --connections "$connections" --seconds "$seconds" --servers "$(IFS=,; echo "${pids[*]}")"
+        --clients "$3" --connections "$connections" --seconds "$seconds" --servers "${servers[$1]}"
+    # Unwritten pages of this system must not slow down the next one.
+    sync
 }
 
 for ((round = 1; round <= rounds; round++)); do
+    echo "round $round of $rounds" >&2
     for system in etcd raft-kv floor; do
-        echo "round $round of $rounds: $system" >&2
+        base=$((base + 20))
         "start_$system"
+        bases[$system]=$base
+        servers[$system]=$(IFS=,; echo "${pids[*]: -3}")
         load "$system" fill 64
-        for operation in put get; do
-            [ "$system $operation" != "floor get" ] || continue
-            for count in "${clients[@]}"; do
+    done
+    for operation in put get; do
+        for count in "${clients[@]}"; do
+            for system in etcd raft-kv floor; do
+                [ "$system $operation" != "floor get" ] || continue
                 figures=$(load "$system" "$operation" "$count")
                 echo "$operation $count $system $figures" >>"$dir/measured"
             done
         done
-        end_all
-        rm -rf "$dir"/etcd-? "$dir"/raft-kv-? "$dir"/floor-?
-        # Unwritten pages of this system must not slow down the next one.
-        sync
-        base=$((base + 20))
     done
+    end_all
+    rm -rf "$dir"/etcd-? "$dir"/raft-kv-? "$dir"/floor-?
 done
 
-# The median of column $4 for OPERATION CLIENTS SYSTEM.
-median() {
-    awk -v key="$1 $2 $3" -v column="$4" '$1 " " $2 " " $3 == key { print $column }' "$dir/measured" |
-        sort -g | awk '{ line[NR] = $1 } END { print line[int((NR + 1) / 2)] }'
+# One figure for each round: OPERATION CLIENTS SYSTEM COLUMN.
+figures() {
+    awk -v key="$1 $2 $3" -v column="$4" '$1 " " $2 " " $3 == key { print $column }' "$dir/measured"
 }
-printf '%-4s %7s | %9s %9s %6s | %8s %8s | %8s %8s %6s | %8s %8s %6s | %8s %8s\n' \
-    "" "" "a second" "" "" "p50 ms" "" "p99 ms" "" "" "CPU us" "" "" "load's us" "" \
-    "" clients raft-kv etcd ratio raft-kv etcd raft-kv etcd ratio raft-kv etcd ratio raft-kv etcd
+# The figures of one system divided by those of another in the same rounds: OPERATION CLIENTS SYSTEM OTHER COLUMN.
+ratios() {
+    paste <(figures "$1" "$2" "$3" "$5") <(figures "$1" "$2" "$4" "$5") | awk '{ print $1 / $2 }'
+}
+median() {
+    sort -g | awk '{ line[NR] = $1 } END { print line[int((NR + 1) / 2)] }'
+}
+# The least and the greatest figure.
+spread() {
+    sort -g | awk 'NR == 1 { least = $1 } END { printf "%.2f-%.2f\n", least, $1 }'
+}
+
+printf '%-4s %7s | %9s %9s %6s %11s | %8s %8s | %8s %8s %6s | %8s %8s %6s | %8s %8s\n' \
+    "" "" "a second" "" "" "" "p50 ms" "" "p99 ms" "" "" "CPU us" "" "" "load's us" "" \
+    "" clients raft-kv etcd ratio "all rounds" raft-kv etcd raft-kv etcd ratio raft-kv etcd ratio raft-kv etcd
 for operation in put get; do
     for count in "${clients[@]}"; do
         row=("$operation" "$count")
         for column in 4 5 6 7 8; do
-            for system in raft-kv etcd; do row+=("$(median "$operation" "$count" "$system" "$column")"); done
+            for system in raft-kv etcd; do row+=("$(figures "$operation" "$count" "$system" "$column" | median)"); done
         done
-        awk '{ printf "%-4s %7d | %9d %9d %6.2f | %8.2f %8.2f | %8.2f %8.2f %6.2f | %8.0f %8.0f %6.2f | %8.0f %8.0f\n",
-            $1, $2, $3, $4, $3 / $4, $5 / 1000, $6 / 1000, $7 / 1000, $8 / 1000, $7 / $8, $9, $10, $9 / $10, $11, $12
+        for column in 4 6 7; do row+=("$(ratios "$operation" "$count" raft-kv etcd "$column" | median)"); done
+        row+=("$(ratios "$operation" "$count" raft-kv etcd 4 | spread)")
+        awk '{ printf "%-4s %7d | %9d %9d %6.2f %11s | %8.2f %8.2f | %8.2f %8.2f %6.2f | %8.0f %8.0f %6.2f | %8.0f %8.0f\n",
+            $1, $2, $3, $4, $13, $16, $5 / 1000, $6 / 1000, $7 / 1000, $8 / 1000, $14, $9, $10, $15, $11, $12
         }' <<<"${row[*]}"
     done
 done
 
 printf '\n%-4s %7s | %9s %12s %15s\n' "" clients floor floor/etcd raft-kv/floor
 for count in "${clients[@]}"; do
-    awk '{ printf "put  %7d | %9d %12.2f %15.2f\n", $1, $2, $2 / $3, $4 / $2 }' \
-        <<<"$count $(median put "$count" floor 4) $(median put "$count" etcd 4) $(median put "$count" raft-kv 4)"
+    row=("$count" "$(figures put "$count" floor 4 | median)")
+    row+=("$(ratios put "$count" floor etcd 4 | median)" "$(ratios put "$count" raft-kv floor 4 | median)")
+    awk '{ printf "put  %7d | %9d %12.2f %15.2f\n", $1, $2, $3, $4 }' <<<"${row[*]}"
 done
