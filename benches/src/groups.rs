@@ -19,7 +19,10 @@ use crate::load::{Load, closed_loop};
 use crate::raw_file::RawLogs;
 use crate::usage;
 
-const WRITE_BYTES: usize = 16;
+/// The length of a write.
+pub const WRITE_BYTES: usize = 16;
+/// A client goes on by so many groups after each write. So neighbours in memory are not used one after the other.
+pub const STRIDE: usize = 61;
 /// In how many groups the first write is timed.
 const TIMED_GROUPS: usize = 200;
 /// As many as `openraft-multi` starts at the same time.
@@ -110,6 +113,11 @@ impl Cost {
             "all groups/s",
             "raw files/s"
         );
+    }
+
+    /// Prints a line of the table that has only the writes to all groups.
+    pub fn print_floor(groups: u64, all_groups_per_s: f64) {
+        println!("{groups:>7} {:<79} {all_groups_per_s:>12.0}", "(the bare algorithm)");
     }
 
     /// Prints this as a line of the table.
@@ -235,7 +243,7 @@ impl Groups {
             let (leaders, mut at) = (leaders.to_vec(), client);
             move || {
                 at += 1;
-                let leader = leaders[at * 61 % leaders.len()].clone();
+                let leader = leaders[at * STRIDE % leaders.len()].clone();
                 async move {
                     G::write(&leader).await;
                     1

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use openraft_bench::cell::{Cell, Measured};
+use openraft_bench::groups::{Groups, STRIDE, WRITE_BYTES};
 use openraft_bench::load::Outcome;
 use openraft_bench::raw_file::RawLogs;
 use openraft_bench::usage;
@@ -24,9 +25,9 @@ struct Node {
 }
 
 impl Node {
-    fn new(id: u64, cell: &Cell) -> Self {
+    fn new(id: u64, nodes: u64, purges: bool) -> Self {
         let ours = openraft_core::Config::default();
-        let voters: Vec<u64> = (1..=cell.nodes).collect();
+        let voters: Vec<u64> = (1..=nodes).collect();
         let config = Config {
             id,
             max_size_per_msg: u64::MAX,
@@ -39,7 +40,7 @@ impl Node {
         Self {
             raft: RawNode::new(&config, storage, &logger).expect("the configuration holds together"),
             applied_writes: 0,
-            purge_every: ours.snapshot_every_entries.filter(|_| cell.snapshots),
+            purge_every: ours.snapshot_every_entries.filter(|_| purges),
             purged: 0,
         }
     }
@@ -83,6 +84,16 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// A cluster that the first node leads.
+    fn new(nodes: u64, purges: bool) -> Self {
+        let nodes = (1..=nodes).map(|id| Node::new(id, nodes, purges)).collect();
+        let mut cluster = Self { nodes, messages: Vec::new() };
+        cluster.nodes[0].raft.campaign().expect("nobody leads yet");
+        cluster.settle();
+        assert_eq!(cluster.nodes[0].raft.raft.state, StateRole::Leader);
+        cluster
+    }
+
     /// Delivers messages until none is left.
     fn settle(&mut self) {
         loop {
@@ -119,12 +130,7 @@ pub(crate) fn measure(cell: &Cell) -> Measured {
         let outcome = cell.flavour.runtime().block_on(logs.expect("the disk works").measure(cell.load()));
         return cell.measured(&Outcome { operations: outcome.operations * cell.batch as u64, ..outcome });
     }
-    let nodes = (1..=cell.nodes).map(|id| Node::new(id, cell)).collect();
-    let mut cluster = Cluster { nodes, messages: Vec::new() };
-    cluster.nodes[0].raft.campaign().expect("nobody leads yet");
-    cluster.settle();
-    assert_eq!(cluster.nodes[0].raft.raft.state, StateRole::Leader);
-
+    let mut cluster = Cluster::new(cell.nodes, cell.snapshots);
     let writes = cell.clients * cell.batch;
     let mut run = |duration: Duration| {
         let mut nanos = Histogram::<u64>::new(3).expect("three digits are a valid precision");
@@ -142,4 +148,26 @@ pub(crate) fn measure(cell: &Cell) -> Measured {
     let load = cell.load();
     run(load.warm_up);
     cell.measured(&run(load.measured))
+}
+
+/// The writes in a second that the algorithm takes in many groups, with one write in each batch. Each of two threads has half of the
+/// groups, and writes to one after the other. There is no disk and no heartbeat.
+pub(crate) fn measure_groups(groups: &Groups) -> f64 {
+    const THREADS: u64 = 2;
+    let measured = Duration::from_millis(groups.measured_ms);
+    let write_to_own = || {
+        let own = groups.groups.div_ceil(THREADS);
+        let mut clusters: Vec<_> = (0..own).map(|_| Cluster::new(groups.nodes, true)).collect();
+        let (began, mut writes) = (Instant::now(), 0);
+        while began.elapsed() < measured {
+            let at = writes * STRIDE % clusters.len();
+            clusters[at].write(1, WRITE_BYTES);
+            writes += 1;
+        }
+        writes as f64 / began.elapsed().as_secs_f64()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(write_to_own)).collect();
+        threads.into_iter().map(|thread| thread.join().expect("no write is lost")).sum()
+    })
 }

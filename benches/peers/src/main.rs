@@ -42,7 +42,7 @@ struct Arguments {
 #[derive(Subcommand)]
 #[command(disable_help_subcommand = true)]
 enum Apart {
-    /// Measures many groups in one process, on this library and on openraft.
+    /// Measures many groups in one process, on this library, on openraft and on the bare algorithm.
     Groups {
         /// How many groups there are, with a replica of each on three nodes.
         #[arg(long, value_delimiter = ',', default_value = "100,1000")]
@@ -77,7 +77,7 @@ fn measure(cell: &str, how: fn(&Cell) -> Measured) -> Result<(), String> {
     Ok(())
 }
 
-/// One line for this library and one for the peer, for each number of groups.
+/// One line for this library, one for the peer and one for the bare algorithm, for each number of groups.
 fn compare_groups(numbers: &[u64], seconds: f64) -> Result<(), String> {
     Cost::print_heading();
     for &groups in numbers {
@@ -86,6 +86,7 @@ fn compare_groups(numbers: &[u64], seconds: f64) -> Result<(), String> {
         for command in ["our-groups", "peer-groups"] {
             apart::<Cost>(command, &groups)?.print();
         }
+        Cost::print_floor(groups.groups, floor::measure_groups(&groups));
     }
     Ok(())
 }
