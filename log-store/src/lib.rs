@@ -16,6 +16,7 @@
 //! - `journal`: the segment that is written to, and those that hold live entries.
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
+//!   `pace`: when the writer waits for a busy runtime.
 //! - `rounds`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
@@ -34,6 +35,7 @@ mod group;
 mod journal;
 mod log;
 mod outline;
+mod pace;
 mod packed;
 mod queue;
 mod record;
