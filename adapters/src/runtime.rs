@@ -145,6 +145,11 @@ impl Alarm {
         }
     }
 
+    /// The task has checked its deadlines at `now`. So a timer that is set to this time or earlier need not ring any more.
+    pub fn checked(&mut self, now: Timestamp) {
+        self.armed.take_if(|(at, _)| *at <= now);
+    }
+
     /// Ready once, when the timer rings. Until then, it wakes the task of `context`. `now` is the time at which the
     /// task last checked its deadlines, if nothing has woken it since.
     pub fn poll(&mut self, context: &mut Context<'_>, now: Option<Timestamp>) -> Poll<()> {
@@ -215,6 +220,21 @@ mod tests {
         // The first poll passes the time, the second one comes after the timer has woken the task.
         poll_fn(|context| alarm.poll(context, (!std::mem::replace(&mut asked, true)).then_some(now))).await;
         assert_eq!(env.now(), busy_until + Duration::from_millis(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_alarm_does_not_ring_for_a_time_that_the_task_has_checked() {
+        let (env, mut alarm) = (Env::tokio(), Alarm::default());
+        let begin = env.now();
+        let after = |millis| begin + Duration::from_millis(millis);
+        alarm.arm(&env, after(10));
+        env.sleep_until(after(10)).await;
+        for _ in 0..2 {
+            alarm.checked(env.now());
+            alarm.arm(&env, after(30));
+        }
+        poll_fn(|context| alarm.poll(context, None)).await;
+        assert_eq!(env.now(), after(30));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! `Inbox`: the queues in which everything for the core waits. The core empties them all at once.
 //!
 //! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core exchanges its
-//! own empty queues for the full ones. So a message costs one short lock and no allocation.
+//! own empty queues for the full ones. So a message costs one short lock and no allocation. A leader is not woken for a flush or a
+//! report with which it could do nothing ([`Awaited`]).
 //!
 //! The queues have no limits of their own, because each source has one: the memory budget for writes and for entries
 //! from peers, the gate for messages from peers, one message for each caller that waits, one report for each follower,
@@ -13,7 +14,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::{RaftTypeConfig, StorageError};
 use tokio::sync::Notify;
 
 use crate::campaigns::{Candidate, Ticket};
@@ -76,7 +77,7 @@ struct Inner<C: RaftTypeConfig> {
 /// A core that waits for something to do.
 enum Idle {
     /// Its task waits.
-    Waits(Waker),
+    Waits(Waker, Awaited),
     /// It has no task: see [`Sleepers`](crate::Sleepers).
     Sleeps(Bed),
 }
@@ -84,10 +85,19 @@ enum Idle {
 impl Idle {
     fn wake(self) {
         match self {
-            Self::Waits(task) => task.wake(),
+            Self::Waits(task, _) => task.wake(),
             Self::Sleeps(bed) => bed.wake(),
         }
     }
+}
+
+/// Which of the two things that every write brings wake the core. The others wait in the inbox for its next turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Awaited {
+    /// The log store has made entries durable.
+    pub(crate) flush: bool,
+    /// A follower's task has a report.
+    pub(crate) reports: bool,
 }
 
 /// The core has ended, or must end because the node was abandoned.
@@ -137,12 +147,24 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Adds something to the queues and wakes the core.
     fn put(&self, put: impl FnOnce(&mut Waiting<C>)) -> Result<(), Closed> {
+        self.put_and_wake_if(|_| true, put)
+    }
+
+    /// Adds something to the queues. Wakes the core if it sleeps, or if it waits for this.
+    fn put_and_wake_if(
+        &self,
+        is_awaited: impl FnOnce(Awaited) -> bool,
+        put: impl FnOnce(&mut Waiting<C>),
+    ) -> Result<(), Closed> {
         let mut inner = self.lock();
         if inner.closed {
             return Err(Closed);
         }
         put(&mut inner.waiting);
-        let idle = inner.idle.take();
+        let idle = inner.idle.take_if(|idle| match idle {
+            Idle::Waits(_, awaited) => is_awaited(*awaited),
+            Idle::Sleeps(_) => true,
+        });
         drop(inner);
         if let Some(core) = idle {
             core.wake();
@@ -153,6 +175,23 @@ impl<C: RaftTypeConfig> Inbox<C> {
     /// Tells the core the result of its own I/O. If the core has ended, the result is dropped.
     pub(crate) fn notify(&self, notification: Notification<C>) {
         let _ = self.put(|waiting| waiting.notifications.push_back(notification));
+    }
+
+    /// Tells the core that the log store has completed write `io`. A failure always wakes it.
+    pub(crate) fn flushed(&self, io: u64, result: Result<(), StorageError>) {
+        let failed = result.is_err();
+        let _ = self.put_and_wake_if(
+            |awaited| awaited.flush || failed,
+            |waiting| waiting.notifications.push_back(Notification::LogFlushed { io, result }),
+        );
+    }
+
+    /// Tells the core that the task of a follower has a report.
+    pub(crate) fn report(&self, target: C::NodeId, session: u64) {
+        let _ = self.put_and_wake_if(
+            |awaited| awaited.reports,
+            |waiting| waiting.messages.push_back(RaftMsg::UpdateReplicationMatched { target, session }),
+        );
     }
 
     /// Sends a message to the core.
@@ -220,14 +259,15 @@ impl<C: RaftTypeConfig> Inbox<C> {
         if waits || !inner.abandoned { Ok(waits) } else { Err(Closed) }
     }
 
-    /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when something arrives.
-    /// Only the core may call this.
+    /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when something arrives,
+    /// except for flushes and reports that are not `awaited`. Only the core may call this.
     ///
     /// # Errors
     /// If the node was abandoned and nothing waits.
     pub(crate) fn poll_take(
         &self,
         context: &Context<'_>,
+        awaited: Awaited,
         taken: &mut Waiting<C>,
     ) -> Poll<Result<(), Closed>> {
         let mut inner = self.lock();
@@ -235,7 +275,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
             if inner.abandoned {
                 return Poll::Ready(Err(Closed));
             }
-            inner.idle = Some(Idle::Waits(context.waker().clone()));
+            inner.idle = Some(Idle::Waits(context.waker().clone(), awaited));
             return Poll::Pending;
         }
         taken.refill(&mut inner.waiting);
@@ -280,12 +320,16 @@ impl<C: RaftTypeConfig> Inbox<C> {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
 
     use futures::FutureExt;
     use openraft_engine::LogId;
 
     use super::*;
     use crate::T;
+
+    const ALL: Awaited = Awaited { flush: true, reports: true };
 
     fn applied(index: u64) -> Notification<T> {
         Notification::Applied { log_id: LogId::new(1, 1, index) }
@@ -316,17 +360,46 @@ mod tests {
     async fn the_core_sleeps_until_something_comes_or_nobody_is_left_to_send_it() {
         let inbox = Inbox::<T>::new();
         let mut taken = Waiting::default();
-        assert!(poll_fn(|context| inbox.poll_take(context, &mut taken)).now_or_never().is_none());
+        assert!(poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).now_or_never().is_none());
         let sender = inbox.clone();
         let send = async move { sender.notify(applied(1)) };
-        let (woken, ()) = tokio::join!(poll_fn(|context| inbox.poll_take(context, &mut taken)), send);
+        let (woken, ()) = tokio::join!(poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)), send);
         woken.unwrap();
         assert_eq!(indexes(&taken), [1]);
         // What arrived before is still handled.
         inbox.notify(applied(2));
         inbox.abandon();
-        poll_fn(|context| inbox.poll_take(context, &mut taken)).await.unwrap();
-        poll_fn(|context| inbox.poll_take(context, &mut taken)).await.unwrap_err();
+        poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).await.unwrap();
+        poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).await.unwrap_err();
+    }
+
+    #[test]
+    fn flushes_and_reports_wake_the_core_only_if_it_awaits_them() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let wakes = |flush, reports, put: fn(&Inbox<T>)| {
+            let (inbox, mut taken, woken) = (Inbox::new(), Waiting::default(), Arc::new(Woken(false.into())));
+            let (waker, awaited) = (Waker::from(woken.clone()), Awaited { flush, reports });
+            assert!(inbox.poll_take(&Context::from_waker(&waker), awaited, &mut taken).is_pending());
+            put(&inbox);
+            assert!(inbox.take_any(&mut taken).unwrap(), "the next turn finds it");
+            woken.0.load(Ordering::Relaxed)
+        };
+        for (flush, reports) in [(false, false), (false, true), (true, false)] {
+            assert_eq!(wakes(flush, reports, |inbox| inbox.flushed(1, Ok(()))), flush);
+            assert_eq!(wakes(flush, reports, |inbox| inbox.report(2, 1)), reports);
+            assert!(
+                wakes(flush, reports, |inbox| inbox.flushed(1, Err(StorageError::message("a write", "no"))))
+            );
+            assert!(wakes(flush, reports, |inbox| {
+                inbox.report(2, 1);
+                inbox.notify(applied(1));
+            }));
+        }
     }
 
     #[test]

@@ -39,6 +39,11 @@ impl Journeys {
         }
     }
 
+    /// Whether any write has a span now.
+    pub(crate) fn are_followed(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// All entries before `end` are durable on this node.
     pub(crate) fn durable(&mut self, end: u64) {
         if let Some(spans) = &mut self.0 {

@@ -68,7 +68,7 @@
 //!   running cluster.
 //! - `start` starts and ends the tasks. `restore` gets the state from another member if the own snapshot is damaged.
 //! - `core` is the core's task: `turn` takes the messages, `writes` makes batches, `reads` handles linearizable reads,
-//!   `execute` carries out commands, `respond` answers callers, `repair` replaces damaged entries.
+//!   `execute` carries out commands, `respond` answers callers, `publish` updates the metrics, `repair` replaces damaged entries.
 //! - `message` defines the messages to the core. They wait in the `inbox`; the `gate` limits how many come from peers.
 //! - `pending` has the writes that are not applied yet, and `caller` the channels to answer them.
 //! - `sleepers` keeps the cores of idle groups, which have no task. `campaigns` and `heartbeat_limit` limit what the groups of a node

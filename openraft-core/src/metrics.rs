@@ -76,45 +76,85 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
         self.followers.iter().filter(|(_, follower)| !follower.reachable).map(|(id, _)| *id)
     }
 
-    /// The metrics that come from the engine and the budget. `membership` is the one in force, shared between
-    /// successive metrics. `known_version` returns the newest cluster version that a follower is known to support.
-    pub(crate) fn of(
-        id: C::NodeId,
-        engine: &Engine<C::NodeId, C::Node>,
-        budget: &Budget,
-        membership: Arc<StoredMembershipOf<C>>,
-        known_version: impl Fn(&C::NodeId) -> Option<ClusterVersion>,
-    ) -> Self {
-        let mut followers = BTreeMap::new();
-        for (id, matched, reachable) in engine.followers() {
-            followers.insert(id, FollowerMetrics { matched, reachable, known_version: known_version(&id) });
-        }
-        Self {
+    /// The metrics of a node that starts.
+    pub(crate) fn of(id: C::NodeId, engine: &Engine<C::NodeId, C::Node>, budget: &Budget) -> Self {
+        let mut metrics = Self {
             id,
-            state: engine.role(),
-            vote: engine.vote(),
-            stepped_down: engine.stepped_down(),
-            current_leader: engine.leader(),
-            last_log: engine.last_log_id(),
-            flushed: engine.flushed(),
-            committed: engine.committed(),
-            applied: engine.applied(),
-            snapshot: engine.snapshot(),
-            purged: engine.purged(),
-            damaged: engine.damaged(),
+            state: ServerState::Learner,
+            vote: VoteOf::<C>::default(),
+            stepped_down: None,
+            current_leader: None,
+            last_log: None,
+            flushed: None,
+            committed: None,
+            applied: None,
+            snapshot: None,
+            purged: None,
+            damaged: None,
             repaired_entries: 0,
-            membership,
-            removed: engine.is_removed(),
-            misfit: engine.misfit(),
-            followers,
+            membership: Arc::new(engine.membership().clone()),
+            removed: false,
+            misfit: None,
+            followers: BTreeMap::new(),
             held_bytes: budget.held(),
             held_bytes_limit: budget.limit(),
             uncommitted_bytes: 0,
             unapplied_bytes: 0,
             state_hash_mismatch: None,
             fatal: None,
-        }
+        };
+        metrics.update(engine, |_| None);
+        metrics
     }
+
+    /// Updates what comes from the engine, except the membership. This happens several times for each write, so it allocates nothing.
+    /// `known_version` returns the newest cluster version that a follower is known to support.
+    pub(crate) fn update(
+        &mut self,
+        engine: &Engine<C::NodeId, C::Node>,
+        known_version: impl Fn(&C::NodeId) -> Option<ClusterVersion>,
+    ) -> Updated {
+        let followers = || engine.followers().map(|(id, _, reachable)| (id, reachable));
+        let (mut changed, mut revised) = (false, set(&mut self.removed, engine.is_removed()));
+        if !self.followers.iter().map(|(id, follower)| (*id, follower.reachable)).eq(followers()) {
+            let unreachable = followers().filter(|(_, reachable)| !reachable).map(|(id, _)| id);
+            (changed, revised) = (true, revised || !self.unreachable().eq(unreachable));
+            self.followers.clear();
+            for (id, reachable) in followers() {
+                self.followers.insert(id, FollowerMetrics { matched: None, reachable, known_version: None });
+            }
+        }
+        for (follower, (id, matched, _)) in self.followers.values_mut().zip(engine.followers()) {
+            changed |=
+                set(&mut follower.matched, matched) | set(&mut follower.known_version, known_version(&id));
+        }
+        changed |= set(&mut self.state, engine.role())
+            | set(&mut self.vote, engine.vote())
+            | set(&mut self.stepped_down, engine.stepped_down())
+            | set(&mut self.current_leader, engine.leader())
+            | set(&mut self.last_log, engine.last_log_id())
+            | set(&mut self.flushed, engine.flushed())
+            | set(&mut self.committed, engine.committed())
+            | set(&mut self.applied, engine.applied())
+            | set(&mut self.snapshot, engine.snapshot())
+            | set(&mut self.purged, engine.purged())
+            | set(&mut self.damaged, engine.damaged())
+            | set(&mut self.misfit, engine.misfit());
+        Updated { changed: changed || revised, revised }
+    }
+}
+
+/// What an update of the metrics has changed.
+pub(crate) struct Updated {
+    /// Anything.
+    pub(crate) changed: bool,
+    /// Whether the node was removed, or which followers do not answer: see [`Sleepers::revision`](crate::Sleepers::revision).
+    pub(crate) revised: bool,
+}
+
+/// Sets `field`, and returns whether it had another value.
+pub(crate) fn set<T: PartialEq>(field: &mut T, value: T) -> bool {
+    std::mem::replace(field, value) != *field
 }
 
 /// What the leader knows about a follower.

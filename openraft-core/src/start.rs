@@ -122,9 +122,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let budget = Arc::new(Budget::new(config.memory_budget_bytes, shared));
         let tail = Arc::new(Tail::new(budget.clone(), engine.last_log_id().next_index(), engine.purged()));
         let inbox = Inbox::new();
-        let membership = Arc::new(engine.membership().clone());
-        let (metrics_tx, metrics) =
-            watch::channel(RaftMetrics::of(me.node_id, &engine, &budget, membership.clone(), |_| None));
+        let (metrics_tx, metrics) = watch::channel(RaftMetrics::of(me.node_id, &engine, &budget));
         let (using, state_machine_done) = oneshot::channel();
         let using = Arc::new(using);
         let hooks = Hooks::new(using.clone());
@@ -149,7 +147,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let write_times = Counted::default();
-        let work = Work::new(membership, pending, write_times.clone());
+        let work = Work::new(pending, write_times.clone());
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
             config: config.clone(),

@@ -12,8 +12,8 @@ use crate::budget::Budget;
 /// The newest entries of the log.
 ///
 /// Entries that are not flushed stay here. Entries that are flushed but not applied stay too, and count in the budget,
-/// unless the core must make room. Entries that are both flushed and applied stay while there is room, so that
-/// followers which are a little behind need no read from the disk.
+/// unless the core must make room. Entries that are both flushed and applied stay while a follower lacks them and there is
+/// room, so that followers which are a little behind need no read from the disk.
 pub(crate) struct Tail<C: RaftTypeConfig> {
     budget: Arc<Budget>,
     inner: Mutex<Inner<C>>,
@@ -44,6 +44,10 @@ impl<C: RaftTypeConfig> Drop for Tail<C> {
 /// How many copies of an entry there may be in memory, although its weight counts only one: entries that are kept for
 /// followers have mostly been written and sent, so there is also an encoded copy.
 const FORMS: u64 = 2;
+
+/// The weight of the newest entries that stay although no follower lacks them, for the case that this node becomes the leader. If the
+/// tail kept more, new entries would get memory that is no longer in the processor's caches.
+const SPARE_BYTES: u64 = 128 << 10;
 
 /// How many parts at the end are searched one by one, before a binary search.
 const NEAR: usize = 8;
@@ -124,9 +128,14 @@ impl<C: RaftTypeConfig> Inner<C> {
 
     /// Drops the oldest parts that may be dropped, while the total weight is more than `limit`.
     fn evict(&mut self, limit: u64) {
+        self.evict_before(self.settled.index, limit);
+    }
+
+    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the settled mark.
+    fn evict_before(&mut self, end: u64, limit: u64) {
         while self.weight > limit {
             let Some(oldest) = self.parts.front() else { return };
-            if oldest.end_index().is_none_or(|end| end > self.settled.index) {
+            if oldest.end_index().is_none_or(|oldest| oldest > end) {
                 return;
             }
             let Some(gone) = self.parts.pop_front() else { return };
@@ -181,6 +190,18 @@ impl<C: RaftTypeConfig> Tail<C> {
             self.budget.release(released);
             let before = inner.weight;
             inner.evict(self.budget.tail_limit() / FORMS);
+            self.budget.tail_changed(before, inner.weight);
+        }
+    }
+
+    /// Drops old entries that every follower has, except for [`SPARE_BYTES`]. `needed` is the first index that a follower lacks; `None`
+    /// if there are no followers. The entry before it stays, because the next append names it.
+    pub(crate) fn trim(&self, needed: Option<u64>) {
+        let mut inner = self.lock();
+        let before = inner.weight;
+        if before > SPARE_BYTES {
+            let end = inner.settled.index.min(needed.unwrap_or(u64::MAX));
+            inner.evict_before(end.saturating_sub(1), SPARE_BYTES);
             self.budget.tail_changed(before, inner.weight);
         }
     }
@@ -328,6 +349,21 @@ mod tests {
         push(&budget, &tail, 4..5);
         assert!(tail.read(0..4, u64::MAX).is_none(), "the oldest part was dropped to make room");
         assert_eq!(tail.read(2..9, u64::MAX).unwrap().len(), 3);
+    }
+
+    #[test]
+    fn of_the_entries_that_no_follower_lacks_only_the_newest_stay() {
+        let (budget, tail, one) = tail(100_000);
+        let (spare, first) = (SPARE_BYTES / one, || tail.lock().first().unwrap());
+        (0..4 * spare).for_each(|index| push(&budget, &tail, index..index + 1));
+        tail.settle(2 * spare);
+        tail.trim(Some(10));
+        assert_eq!(first(), 9, "the next append names the entry before those that the follower lacks");
+        tail.trim(None);
+        assert_eq!(first(), 2 * spare - 1, "entries that are not settled stay");
+        tail.settle(4 * spare);
+        tail.trim(None);
+        assert_eq!((first(), budget.held()), (3 * spare, 0));
     }
 
     #[test]

@@ -298,15 +298,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.committed == self.state.log.last() {
             return;
         }
-        let me = self.id();
         let own = self.held();
-        let end = quorum::committed(
-            self.membership().membership.voters(),
-            self.state.log.last().next_index(),
-            |id| {
-                if *id == me { Some(own) } else { leader.followers.get(id).map(|f| f.matched.next_index()) }
-            },
-        );
+        let end = self.end_on_quorum(leader, own);
         let Some(index) = end.and_then(|end| end.checked_sub(1)) else { return };
         if index < leader.first_own.index {
             return;
@@ -317,6 +310,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.advance_commit(self.state.log.get(index));
         self.settle_change(now);
+    }
+
+    /// The index before which a quorum has all entries, if this node has those before `own`.
+    pub(super) fn end_on_quorum(&self, leader: &Leader<NID, N>, own: u64) -> Option<u64> {
+        let me = self.id();
+        quorum::committed(
+            self.membership().membership.voters(),
+            self.state.log.last().next_index(),
+            |voter_id| match *voter_id == me {
+                true => Some(own),
+                false => leader.followers.get(voter_id).map(|follower| follower.matched.next_index()),
+            },
+        )
     }
 
     /// Ends the leadership. The replication tasks stop. The next leader decides about writes that are not committed. Waiting

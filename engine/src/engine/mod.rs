@@ -1,6 +1,7 @@
 //! `Engine`: the Raft protocol of one node.
 
 mod append;
+mod awaited;
 mod change;
 #[cfg_attr(not(debug_assertions), path = "check_off.rs")]
 mod check;
@@ -308,6 +309,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// If write `io` was never ordered.
     pub fn handle_log_flushed(&mut self, now: Timestamp, io: u64) {
         self.enter("handle_log_flushed");
+        let unawaited = cfg!(debug_assertions) && !self.awaits_flush();
+        let ordered = self.commands.len();
         self.state.lane.flushed_through(io);
         self.release_replies();
         match self.state.role {
@@ -317,6 +320,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.order_apply();
         self.renew_leadership(now);
+        debug_assert!(
+            !unawaited || self.commands.len() == ordered,
+            "write {io} was not awaited, but mattered"
+        );
     }
 
     /// The entry that admitted this node's store to the cluster, according to its own log; `None` if this node is not a

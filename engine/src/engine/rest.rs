@@ -9,7 +9,7 @@
 //! election. These things end it:
 //!
 //! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then sends a heartbeat at
-//!   once, and the usual ones afterwards.
+//!   once, and the usual ones afterwards. If it [rests early](Engine::rest_early), new entries take the place of the first one.
 //! - A follower gets any message of a leader that does not ask for rest, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.
@@ -118,6 +118,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Sets whether a leader asks for rest after one idle heartbeat interval, instead of three election timeouts. This saves
     /// heartbeats on a node with many groups that are used now and then. But followers that rest notice a failed leader later.
+    /// Such a leader also sends no extra heartbeat with a proposal that ends its rest.
     pub fn rest_early(&mut self, early: bool) {
         self.enter("rest_early");
         self.rest.early = early;
@@ -226,6 +227,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.rest.resting {
             if !self.has_nothing_to_do() {
                 self.wake(now);
+                if self.rest.early && self.state.committed < self.state.log.last() {
+                    // The new entries end the rest of the followers.
+                    self.timing.heartbeat = Some(now + self.config.heartbeat_interval);
+                }
             }
         } else if self.rest.time.is_some()
             && !self.rest.used

@@ -16,7 +16,7 @@ use openraft_replication::{
 use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
 use crate::leadership::LeaderView;
-use crate::message::{Notification, RaftMsg};
+use crate::message::RaftMsg;
 use crate::sleepers::Sleepers;
 use crate::state_machine::StateMachineCommand;
 
@@ -160,6 +160,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn finish_turn(&mut self, now: Timestamp) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
+        self.stay_awake_after_write(now);
         while self.work.has_submissions() && self.submit_append() | self.submit_apply()? {
             // A store or a state machine in memory has already finished. Its result is handled in this turn.
             self.inbox.take(&mut self.work.taken);
@@ -180,6 +181,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.tail.decided(self.engine.committed().next_index(), self.engine.applied().next_index());
         let settled = self.engine.applied().min(self.engine.flushed());
         self.tail.settle(settled.map_or(0, |settled| settled.index + 1));
+        self.tail.trim(self.engine.followers().map(|(_, matched, _)| matched.next_index()).min());
         self.publish_metrics(now);
         Ok(())
     }
@@ -242,7 +244,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// The completion of write `io`.
     fn flushed(&self, io: u64) -> IoFlushed {
         let inbox = self.inbox.clone();
-        IoFlushed::new(move |result| inbox.notify(Notification::LogFlushed { io, result }))
+        IoFlushed::new(move |result| inbox.flushed(io, result))
     }
 
     fn rebuild_replications(&mut self, start: Vec<ReplicationTarget<C::NodeId, C::Node>>, stop: &[u64]) {
@@ -284,10 +286,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             seed: self.config.seed ^ session,
             inbox,
             outbox: outbox.clone(),
-            wake: Arc::new(move || {
-                // Sending fails only if the core has ended.
-                let _ = inbox_of_core.send(RaftMsg::UpdateReplicationMatched { target: id, session });
-            }),
+            wake: Arc::new(move || inbox_of_core.report(id, session)),
         });
         Replication { handle, outbox }
     }
@@ -310,7 +309,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return peer.network.clone();
         }
         let network = self.factory.network(id, node);
-        self.work.networks.insert(id, PeerNetwork { node: node.clone(), network: network.clone() });
+        let peer = PeerNetwork { node: node.clone(), network: network.clone(), known_version: None };
+        self.work.networks.insert(id, peer);
         network
     }
 

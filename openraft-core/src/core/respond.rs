@@ -1,21 +1,15 @@
-//! Answers callers: finds them by their tokens, and answers writes and reads whose deadline has passed. Also publishes
-//! the metrics.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Answers callers: finds them by their tokens, and answers writes and reads whose deadline has passed.
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig, SnapshotReplyOf};
 use openraft_engine::{
     AppendReply, ChangeRefused, HeartbeatReply, InitializeError, LogIdOptionExt, ReadIndexReply, Reply,
-    ServerState, TimeoutNowReply, Timestamp, TransferRefused, VoteReply,
+    TimeoutNowReply, Timestamp, TransferRefused, VoteReply,
 };
 use tokio::sync::oneshot;
 
 use super::RaftCore;
-use crate::leadership::Headline;
 use crate::message::{PeerCall, ReadFailure, ReadResult};
-use crate::sleepers::Sleepers;
-use crate::{Fatal, ForwardToLeader, RaftMetrics, WriteError};
+use crate::{Fatal, ForwardToLeader, WriteError};
 
 /// A caller that waits for the engine's answer. If the caller has given up, the answer is dropped.
 pub(crate) enum Responder<C: RaftTypeConfig> {
@@ -34,45 +28,10 @@ pub(crate) enum Responder<C: RaftTypeConfig> {
 /// Why the outcome of a write is unknown that was proposed and not committed before this node ceased to lead.
 pub(super) const LEADERSHIP_LOST: &str = "the node ceased to lead after it had proposed the write";
 
-/// Logs a change of the role or the leader, and whether the node takes part in its cluster.
-fn announce<C: RaftTypeConfig>(before: &RaftMetrics<C>, now: &RaftMetrics<C>) {
-    let (id, vote) = (now.id, now.vote);
-    if now.misfit != before.misfit {
-        match now.misfit {
-            Some(why) => tracing::error!(
-                %id, ?why, "takes no part in its cluster: remove this node, and let it join again with an empty directory"
-            ),
-            None => tracing::info!(%id, "takes part in its cluster again"),
-        }
-    }
-    if before.state == now.state && before.current_leader == now.current_leader {
-        return;
-    }
-    if before.state == ServerState::Leader && now.state != ServerState::Leader {
-        match now.stepped_down {
-            Some(why) => tracing::warn!(%id, %vote, ?why, "gives up leadership"),
-            None => tracing::info!(%id, %vote, "no longer leads"),
-        }
-    }
-    match (now.state, now.current_leader) {
-        (ServerState::Leader, _) => tracing::info!(%id, %vote, "leads"),
-        (ServerState::Candidate, _) => tracing::info!(%id, %vote, "campaigns"),
-        (ServerState::PreCandidate, _) => {
-            tracing::info!(%id, %vote, "knows no leader, starts a pre-vote")
-        }
-        (_, Some(leader)) => tracing::info!(%id, %leader, %vote, "follows"),
-        (_, None) => tracing::info!(%id, %vote, "has no leader"),
-    }
-}
-
 /// Sends the answer. Does nothing if the caller no longer waits.
 fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
     let _ = tx.send(reply);
 }
-
-/// After a pause, this many further turns publish their metrics at once. They are enough for a single write or
-/// heartbeat, for which a timer would cost more.
-const SAVED_INTERVALS: u32 = 7;
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Stores a caller and returns its token.
@@ -162,82 +121,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.work.earliest_deadline = write.into_iter().chain(reads).min();
     }
 
-    /// Publishes the metrics that have changed. A new leader or membership is published at once. The other metrics are
-    /// published at intervals, because to build and compare them costs as much as a write.
-    pub(super) fn publish_metrics(&mut self, now: Timestamp) {
-        let headline = Headline::of(&self.engine, self.work.standing);
-        let interval = Duration::from_millis(self.config.metrics_interval_ms);
-        let beat = self.work.published_at + interval;
-        if headline == self.work.headline && now < beat {
-            self.work.metrics_due = Some(beat);
-            return;
-        }
-        let event = headline != self.work.headline;
-        // Intervals in which nothing was published are saved for the next turns.
-        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
-        self.work.published_at = (beat + unused).min(now);
-        (self.work.headline, self.work.metrics_due) = (headline, None);
-        let now = self.current_metrics();
-        let mut revised = event;
-        self.metrics.send_if_modified(|before| {
-            if *before == now {
-                return false;
-            }
-            announce(before, &now);
-            revised |= before.removed != now.removed || !before.unreachable().eq(now.unreachable());
-            *before = now;
-            true
-        });
-        if event {
-            self.inbox.announce();
-        }
-        if revised {
-            self.sleepers.iter().for_each(Sleepers::raise_revision);
-        }
-    }
-
-    fn current_metrics(&mut self) -> RaftMetrics<C> {
-        if *self.work.membership != *self.engine.membership() {
-            self.work.membership = Arc::new(self.engine.membership().clone());
-            self.forget_networks();
-        }
-        let (uncommitted_bytes, unapplied_bytes) = self.work.undecided;
-        let membership = self.work.membership.clone();
-        let known_version = |id: &C::NodeId| self.work.networks.get(id)?.network.known_version();
-        RaftMetrics {
-            uncommitted_bytes,
-            unapplied_bytes,
-            repaired_entries: self.work.repair.repaired_entries(),
-            state_hash_mismatch: self.work.state_hashes.mismatch(),
-            ..RaftMetrics::of(self.me.node_id, &self.engine, &self.budget, membership, known_version)
-        }
-    }
-
-    /// Drops the network to nodes that are no longer members, unless a replication task still uses it.
-    fn forget_networks(&mut self) {
-        let nodes = self.work.membership.membership.nodes();
-        let replications = &self.work.replications;
-        self.work.networks.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
-    }
-
     /// Publishes why the core has ended, and answers the writes that still wait.
     pub(crate) fn publish_end(&mut self, fatal: &Fatal) {
         self.hooks.end();
-        // After a panic, the engine's state may be wrong. Publish the last metrics again.
-        let last = match fatal {
-            Fatal::Panicked(_) => self.metrics.borrow().clone(),
-            _ => self.current_metrics(),
-        };
-        self.metrics.send_modify(|metrics| {
-            *metrics = last;
-            metrics.fatal = Some(fatal.clone());
-            metrics.current_leader = None;
-            metrics.followers.clear();
-            if metrics.state != ServerState::Learner {
-                metrics.state = ServerState::Follower;
-            }
-        });
-        self.sleepers.iter().for_each(Sleepers::raise_revision);
+        self.publish_last_metrics(fatal);
         // What was taken from the inbox is older than what is still in it.
         let taken = std::mem::take(&mut self.work.taken);
         let queued = self.inbox.close();

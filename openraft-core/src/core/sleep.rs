@@ -1,10 +1,9 @@
 //! How the core falls asleep and wakes: see [`Sleepers`](crate::Sleepers).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use litemap::LiteMap;
-use openraft_adapters::{RaftTypeConfig, StoredMembershipOf};
+use openraft_adapters::{EntryPayload, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, Timestamp};
 use openraft_replication::{resume_replication, retry_replication};
 
@@ -23,6 +22,10 @@ use crate::write_times::Counted;
 /// The longest sleep, for a core without a deadline.
 const LONGEST: Duration = Duration::from_secs(3600);
 
+/// How long a core keeps its task after a write. On a busy node, groups rest after a fifth of a second. To fall asleep and wake up
+/// between their writes would cost more than the writes.
+const AWAKE_AFTER_WRITE: Duration = Duration::from_secs(1);
+
 /// What a sleeping core remembers of its [`Work`].
 pub(super) struct Kept<C: RaftTypeConfig> {
     /// How often the places of callers were used.
@@ -33,7 +36,6 @@ pub(super) struct Kept<C: RaftTypeConfig> {
     session_time: Option<(u64, Timestamp)>,
     networks: LiteMap<C::NodeId, PeerNetwork<C>>,
     version: Option<ClusterVersion>,
-    membership: Arc<StoredMembershipOf<C>>,
     published_at: Timestamp,
     times: Counted,
     state_hashes: Option<Box<StateHashes<C>>>,
@@ -55,6 +57,7 @@ impl<C: RaftTypeConfig> Work<C> {
             && self.metrics_due.is_none()
             && !self.campaign.is_under_way()
             && self.retries_until.is_none_or(|until| until <= self.turned_at)
+            && self.awake_until <= self.turned_at
             && self.stopping.is_none()
     }
 
@@ -68,7 +71,6 @@ impl<C: RaftTypeConfig> Work<C> {
             session_time: self.session_time,
             networks: LiteMap::from_sorted_store_unchecked(networks),
             version: self.version,
-            membership: self.membership,
             published_at: self.published_at,
             times: self.stopwatch.counted(),
             state_hashes: self.state_hashes.keep(),
@@ -113,6 +115,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             && (self.engine.is_at_rest() || self.waits_to_campaign())
             && self.engine.damaged().is_none()
             && self.work.is_done()
+    }
+
+    /// Called before a turn submits its entries. Only proposals count: after a start, every group appends an entry of its new leader, and
+    /// thousands of them must not be awake at once.
+    pub(super) fn stay_awake_after_write(&mut self, now: Timestamp) {
+        let Some((_, entries)) = self.work.append.as_ref().filter(|_| self.sleepers.is_some()) else {
+            return;
+        };
+        if entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_))) {
+            self.work.awake_until = now + AWAKE_AFTER_WRITE;
+        }
     }
 
     /// Called at the end of each turn. A leader at rest stays awake long enough to try each follower that does not answer, after
@@ -164,7 +177,7 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
             repair: kept.repair.map(|repair| *repair).unwrap_or_default(),
             standing,
             headline,
-            ..Work::new(kept.membership, kept.pending, kept.times)
+            ..Work::new(kept.pending, kept.times)
         });
         for target in core.engine.replications() {
             let id = target.replica.node_id;

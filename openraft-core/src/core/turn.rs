@@ -11,7 +11,7 @@ use tokio::task::coop;
 use super::callers::NOBODY;
 use super::respond::Responder;
 use super::{End, RaftCore};
-use crate::inbox::{Closed, Waiting};
+use crate::inbox::{Awaited, Closed, Waiting};
 use crate::message::{Notification, RaftMsg, Triggered};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
 
@@ -91,6 +91,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if next.is_none_or(|next| next.since(self.work.turned_at) >= LONG_PAUSE) {
             self.give_back_buffers();
         }
+        let awaited = self.awaited();
         let (inbox, work) = (&self.inbox, &mut self.work);
         let mut turned_at = Some(work.turned_at);
         poll_fn(|context| {
@@ -98,7 +99,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let turned_at = turned_at.take();
             // A core that always finds work lets others run now and then.
             let busy = ready!(coop::poll_proceed(context));
-            match inbox.poll_take(context, &mut work.taken) {
+            match inbox.poll_take(context, awaited, &mut work.taken) {
                 Poll::Pending => ready!(work.alarm.poll(context, turned_at)),
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(Closed)) => return Poll::Ready(Err(Fatal::Stopped.into())),
@@ -107,6 +108,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Poll::Ready(Ok(()))
         })
         .await
+    }
+
+    /// What must wake the core. On a disk, this saves a leader up to two of the four turns of a write. What does not wake it waits at
+    /// most until its next heartbeat is due.
+    fn awaited(&self) -> Awaited {
+        Awaited {
+            // The span of a write shows when it became durable.
+            flush: self.engine.awaits_flush() || self.work.journeys.are_followed(),
+            // Reports wait only between a commit and its notice: that is when the slower followers answer.
+            reports: self.work.commit_due.is_none() || self.engine.awaits_reports(),
+        }
     }
 
     /// Takes the waiting messages. If there are none, the core sleeps without a task for `pause`.
@@ -144,8 +156,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             work.metrics_due,
             work.repair.deadline(),
             work.retries_until.filter(|until| *until > work.turned_at),
+            Some(work.awake_until).filter(|until| *until > work.turned_at),
         ];
         let nearest = deadlines.into_iter().flatten().min()?;
+        work.alarm.checked(work.turned_at);
         work.alarm.arm(&self.env, nearest);
         Some(nearest)
     }

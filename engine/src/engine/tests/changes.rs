@@ -371,6 +371,24 @@ fn a_learner_that_is_to_be_promoted_becomes_a_voter_by_itself_and_under_any_lead
     assert!(!node.engine.membership().membership.nodes()[&4].promote);
 }
 
+#[test]
+fn a_leader_awaits_reports_after_a_change_and_while_a_learner_is_to_be_promoted() {
+    for promote in [false, true] {
+        let mut node = leader();
+        let commit = |node: &mut Bench| {
+            node.flush_all();
+            node.report(2, node.engine.last_log_id(), 1);
+            assert_eq!(node.engine.committed(), node.engine.last_log_id());
+        };
+        change(&mut node, learner(4, promote));
+        commit(&mut node);
+        assert!(node.engine.awaits_reports());
+        node.engine.propose(1, 1).unwrap();
+        commit(&mut node);
+        assert_eq!(node.engine.awaits_reports(), promote);
+    }
+}
+
 /// A leader that wants to promote node 4, which has caught up, and has just asked the voters for a sign of life.
 fn about_to_promote_4() -> Bench {
     let mut node = leader();

@@ -1,6 +1,7 @@
 //! Tests of one engine, which [`bench`] drives. Whole clusters are tested in the package `openraft-tests`.
 
 mod appends;
+mod awaited;
 mod bench;
 mod changes;
 #[cfg(debug_assertions)]

@@ -301,3 +301,17 @@ fn a_leader_that_rests_early_asks_with_its_second_idle_heartbeat() {
     }
     assert_eq!(asked, [false, true]);
 }
+
+#[test]
+fn a_leader_that_rests_early_ends_its_rest_with_the_entries_alone() {
+    let mut node = resting_leader();
+    node.engine.rest_early(true);
+    node.advance(REST / 4);
+    node.engine.propose(1, 1).unwrap();
+    node.engine.handle_deadline(node.now);
+    assert!(!beats(&node.run()));
+    assert_eq!((node.engine.is_resting(), node.engine.heartbeat_promise()), (false, PROMISE));
+    let woken = node.now;
+    assert!(beats(&node.deadline()), "the entries may be lost");
+    assert_eq!(node.now.since(woken), config(1).heartbeat_interval);
+}

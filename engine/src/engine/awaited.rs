@@ -1,0 +1,37 @@
+//! What a leader waits for. A write brings it one report from its log store and one from each follower, and only one or two of them let
+//! it do anything. A driver may leave the others in its queue until something else wakes it.
+
+use super::Engine;
+use super::state::Role;
+use crate::{LogIdOptionExt, Node, NodeId};
+
+impl<NID: NodeId, N: Node> Engine<NID, N> {
+    /// Whether [`handle_log_flushed`](Self::handle_log_flushed) may order anything now. It does not while this node leads and can commit
+    /// and apply nothing more before a follower reports.
+    pub fn awaits_flush(&self) -> bool {
+        let Role::Leader(leader) = &self.state.role else { return true };
+        let (lane, committed) = (&self.state.lane, self.state.committed.next_index());
+        leader.outvoted
+            || !self.state.waiting_replies.is_empty()
+            || self.state.apply_ordered.next_index() < committed
+            || (lane.flushed() < lane.submitted()
+                && self.end_on_quorum(leader, self.state.log.last().next_index()) > Some(committed))
+    }
+
+    /// Whether a caller or a change may wait for [`handle_replication_report`](Self::handle_replication_report). None does while this node
+    /// leads, its last entry is a committed proposal, and no read, change of members or transfer is under way. Reports still tell it of higher
+    /// votes, and of what it may purge. So a driver must not delay them for longer than a heartbeat interval.
+    pub fn awaits_reports(&self) -> bool {
+        let Role::Leader(leader) = &self.state.role else { return true };
+        let (last, stored) = (self.state.log.last(), self.membership());
+        self.state.committed < last
+            || last == Some(leader.first_own)
+            || last == stored.log_id
+            || stored.membership.nodes().values().any(|member| member.promote)
+            || !leader.reads.is_empty()
+            || leader.asked.is_some()
+            || leader.transfer.is_some()
+            || leader.outvoted
+            || !self.timing.leaving.is_empty()
+    }
+}

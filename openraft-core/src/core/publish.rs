@@ -1,0 +1,143 @@
+//! Publishes the metrics, and logs changes of the role.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::RaftTypeConfig;
+use openraft_engine::{Misfit, ServerState, Timestamp};
+
+use super::RaftCore;
+use crate::leadership::Headline;
+use crate::metrics::{Updated, set};
+use crate::sleepers::Sleepers;
+use crate::{Fatal, RaftMetrics};
+
+/// After a pause, this many further turns publish their metrics at once. They are enough for a single write or
+/// heartbeat, for which a timer would cost more.
+const SAVED_INTERVALS: u32 = 7;
+
+/// The metrics whose changes are logged.
+struct Announced<C: RaftTypeConfig> {
+    state: ServerState,
+    current_leader: Option<C::NodeId>,
+    misfit: Option<Misfit>,
+}
+
+/// Logs a change of the role or the leader, and whether the node takes part in its cluster.
+fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
+    let (id, vote) = (now.id, now.vote);
+    if now.misfit != before.misfit {
+        match now.misfit {
+            Some(why) => tracing::error!(
+                %id, ?why, "takes no part in its cluster: remove this node, and let it join again with an empty directory"
+            ),
+            None => tracing::info!(%id, "takes part in its cluster again"),
+        }
+    }
+    if before.state == now.state && before.current_leader == now.current_leader {
+        return;
+    }
+    if before.state == ServerState::Leader && now.state != ServerState::Leader {
+        match now.stepped_down {
+            Some(why) => tracing::warn!(%id, %vote, ?why, "gives up leadership"),
+            None => tracing::info!(%id, %vote, "no longer leads"),
+        }
+    }
+    match (now.state, now.current_leader) {
+        (ServerState::Leader, _) => tracing::info!(%id, %vote, "leads"),
+        (ServerState::Candidate, _) => tracing::info!(%id, %vote, "campaigns"),
+        (ServerState::PreCandidate, _) => {
+            tracing::info!(%id, %vote, "knows no leader, starts a pre-vote")
+        }
+        (_, Some(leader)) => tracing::info!(%id, %leader, %vote, "follows"),
+        (_, None) => tracing::info!(%id, %vote, "has no leader"),
+    }
+}
+
+impl<C: RaftTypeConfig> RaftCore<C> {
+    /// Publishes the metrics that have changed. A new leader or membership is published at once. The other metrics are
+    /// published at intervals, because a busy core in memory would otherwise spend much of its time on them.
+    pub(super) fn publish_metrics(&mut self, now: Timestamp) {
+        let headline = Headline::of(&self.engine, self.work.standing);
+        let interval = Duration::from_millis(self.config.metrics_interval_ms);
+        let beat = self.work.published_at + interval;
+        if headline == self.work.headline && now < beat {
+            self.work.metrics_due = Some(beat);
+            return;
+        }
+        let event = headline != self.work.headline;
+        // Intervals in which nothing was published are saved for the next turns.
+        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
+        self.work.published_at = (beat + unused).min(now);
+        (self.work.headline, self.work.metrics_due) = (headline, None);
+        // Before the metrics are locked, because a network adapter may read them.
+        for (_, peer) in self.work.networks.iter_mut() {
+            peer.known_version = peer.network.known_version();
+        }
+        let (mut revised, mut other_members) = (event, false);
+        self.metrics.send_if_modified(|metrics| {
+            let RaftMetrics { state, current_leader, misfit, .. } = *metrics;
+            other_members = event && self.update_membership(metrics);
+            let updated = self.update_metrics(metrics);
+            announce(Announced { state, current_leader, misfit }, metrics);
+            revised |= updated.revised;
+            // The handle has a receiver that never waits. If it is the only one, the new values are stored and nobody is woken.
+            (updated.changed || other_members) && (event || self.metrics.receiver_count() > 1)
+        });
+        if other_members {
+            self.forget_networks();
+        }
+        if event {
+            self.inbox.announce();
+        }
+        if revised {
+            self.sleepers.iter().for_each(Sleepers::raise_revision);
+        }
+    }
+
+    /// Returns whether `metrics` had another membership.
+    fn update_membership(&self, metrics: &mut RaftMetrics<C>) -> bool {
+        let differs = *metrics.membership != *self.engine.membership();
+        if differs {
+            metrics.membership = Arc::new(self.engine.membership().clone());
+        }
+        differs
+    }
+
+    /// Updates all but the membership.
+    fn update_metrics(&self, metrics: &mut RaftMetrics<C>) -> Updated {
+        let mut updated = metrics.update(&self.engine, |id| self.work.networks.get(id)?.known_version);
+        let (uncommitted_bytes, unapplied_bytes) = self.work.undecided;
+        updated.changed |= set(&mut metrics.held_bytes, self.budget.held())
+            | set(&mut metrics.uncommitted_bytes, uncommitted_bytes)
+            | set(&mut metrics.unapplied_bytes, unapplied_bytes)
+            | set(&mut metrics.repaired_entries, self.work.repair.repaired_entries())
+            | set(&mut metrics.state_hash_mismatch, self.work.state_hashes.mismatch());
+        updated
+    }
+
+    /// Drops the network to nodes that are no longer members, unless a replication task still uses it.
+    fn forget_networks(&mut self) {
+        let nodes = self.engine.membership().membership.nodes();
+        let replications = &self.work.replications;
+        self.work.networks.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
+    }
+
+    /// Publishes why the core has ended.
+    pub(super) fn publish_last_metrics(&self, fatal: &Fatal) {
+        self.metrics.send_modify(|metrics| {
+            // After a panic, the engine's state may be wrong. Then the last metrics stay.
+            if !matches!(fatal, Fatal::Panicked(_)) {
+                self.update_membership(metrics);
+                self.update_metrics(metrics);
+            }
+            metrics.fatal = Some(fatal.clone());
+            metrics.current_leader = None;
+            metrics.followers.clear();
+            if metrics.state != ServerState::Learner {
+                metrics.state = ServerState::Follower;
+            }
+        });
+        self.sleepers.iter().for_each(Sleepers::raise_revision);
+    }
+}
