@@ -31,7 +31,9 @@ fn with_certificates_every_command_works_and_without_one_none_does_also_after_a_
     stdout_of(&client(&cluster, &admin, &["put", "city", "Ghent"]));
     assert_eq!(stdout_of(&client(&cluster, &admin, &["get", "city"])), "Ghent\n");
     assert_eq!(stdout_of(&client(&cluster, &admin, &["list"])), "city\n");
-    stdout_of(&client(&cluster, &admin, &["health"]));
+    eventually("all nodes to be ready", || {
+        client(&cluster, &admin, &["health"]).status.success().then_some(())
+    });
     stdout_of(&client(&cluster, &admin, &["bench", "--seconds", "1", "--clients", "2"]));
 
     let plain = cluster.client("get", &["city", "--timeout-ms", "1000"]);
@@ -68,7 +70,9 @@ fn with_a_token_every_node_takes_what_clients_send_and_without_it_none_does() {
     cluster.start_all();
 
     stdout_of(&cluster.client("put", &["--token-file", &file, "city", "Ghent"]));
-    stdout_of(&cluster.client("health", &["--token-file", &file]));
+    // Two nodes are enough for a put. The third may not have heard of the leader yet.
+    let healthy = || cluster.client("health", &["--token-file", &file]).status.success().then_some(());
+    eventually("all nodes to be ready", healthy);
     for id in 1..=3 {
         // Two of them pass it on to the leader.
         let token = ["authorization: Bearer the-token-of-this-cluster"];
