@@ -32,17 +32,17 @@ async fn a_write_is_applied_on_every_node_in_the_same_order() {
 #[tokio::test(start_paused = true)]
 async fn a_new_receiver_of_metrics_sees_earlier_writes_and_is_woken_by_later_ones() {
     let cluster = Cluster::start(3, config()).await;
-    let raft = cluster.raft(cluster.leader().await);
+    let (raft, env) = (cluster.raft(cluster.leader().await), Env::tokio());
     let written = Some(raft.client_write("x".into()).await.unwrap().log_id);
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    env.sleep(Duration::from_millis(5)).await;
     let mut metrics = raft.metrics();
     let seen = metrics.borrow_and_update().clone();
     assert_eq!((seen.flushed, seen.applied), (written, written));
     assert!(seen.followers.values().all(|follower| follower.matched == written));
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    env.sleep(Duration::from_secs(1)).await;
     assert!(!metrics.has_changed().unwrap(), "heartbeats change nothing");
     raft.client_write("y".into()).await.unwrap();
-    tokio::time::timeout(Duration::from_millis(5), metrics.changed()).await.unwrap().unwrap();
+    env.timeout(Duration::from_millis(5), metrics.changed()).await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
