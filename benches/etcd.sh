@@ -5,7 +5,7 @@
 #   ROUNDS=1 SECONDS_EACH=2 CLIENTS="64" benches/etcd.sh
 #
 # A round starts all systems, and gives each kind of load to one directly after the other, while the others are idle. The speed of a
-# shared machine changes within seconds, so only such neighbours are compared. The table shows the medians of ROUNDS, also for ratios.
+# shared machine changes within seconds, so only figures of the same round are compared. The table shows the medians of ROUNDS, also for ratios.
 # Both systems are used over HTTP/2 through the same library: etcd with gRPC, raft-kv with its own requests.
 # All clients use the leader, and each has one request under way. They share CONNECTIONS (10), which suits etcd best: with one
 # for each of 1,000 clients, it needs half as much processor time again for a put. Reads are linearizable.

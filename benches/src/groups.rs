@@ -21,7 +21,7 @@ use crate::usage;
 
 /// The length of a write.
 pub const WRITE_BYTES: usize = 16;
-/// A client goes on by so many groups after each write. So neighbours in memory are not used one after the other.
+/// After each write, a client adds this to the number of its group. So it does not write to groups that are next to each other in memory.
 pub const STRIDE: usize = 61;
 /// In how many groups the first write is timed.
 const TIMED_GROUPS: usize = 200;

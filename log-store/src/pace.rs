@@ -3,7 +3,7 @@
 //! A round takes what has gathered during the sync before it. With a fast disk and a busy runtime, this is only a few writes, and
 //! the syncs take processor time from the tasks that would bring more. One group solves this itself, by larger batches. Many groups
 //! with one write each cannot. So the writer measures how long a task waits in the runtime. If this is much longer than a round,
-//! the next round begins only when the tasks that are ready have run.
+//! the writer adds a task to the runtime's queue, and begins the next round only when this task has run.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
@@ -36,7 +36,7 @@ impl Pace {
         let is_behind = Duration::from_micros(self.lag_us.load(Relaxed)) > round * BEHIND;
         let (has_run, wait) = mpsc::channel::<()>();
         let (lag_us, spawned) = (self.lag_us.clone(), Instant::now());
-        // This task stands behind all that are ready. If the runtime has ended, it is dropped, and `has_run` with it.
+        // This task is queued after those that the completions have woken. If the runtime has ended, it is dropped, and `has_run` with it.
         runtime.spawn(async move {
             lag_us.store(spawned.elapsed().as_micros() as u64, Relaxed);
             drop(has_run);
@@ -57,7 +57,7 @@ mod tests {
 
     const ROUND: Duration = Duration::from_micros(100);
 
-    /// A pace whose last task has waited for `lag`. A test that waits for a runtime which does not run takes an hour.
+    /// A pace whose last task has waited for `lag`. Its wait has a limit of an hour, so a wrong wait makes the test hang.
     fn pace(lag: Duration) -> Pace {
         Pace { lag_us: Arc::new((lag.as_micros() as u64).into()), longest_wait: Duration::from_secs(3600) }
     }

@@ -91,7 +91,7 @@ impl Idle {
     }
 }
 
-/// Which of the two things that every write brings wake the core. The others wait in the inbox for its next turn.
+/// Whether flushes and reports wake the core. Those that do not stay in the inbox until its next turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Awaited {
     /// The log store has made entries durable.

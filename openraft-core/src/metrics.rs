@@ -107,7 +107,8 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
         metrics
     }
 
-    /// Updates what comes from the engine, except the membership. This happens several times for each write, so it allocates nothing.
+    /// Updates what comes from the engine, except the membership. This happens several times for each write, so it allocates memory only
+    /// if the followers have changed.
     /// `known_version` returns the newest cluster version that a follower is known to support.
     pub(crate) fn update(
         &mut self,
@@ -146,7 +147,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
 
 /// What an update of the metrics has changed.
 pub(crate) struct Updated {
-    /// Anything.
+    /// Whether any value has changed.
     pub(crate) changed: bool,
     /// Whether the node was removed, or which followers do not answer: see [`Sleepers::revision`](crate::Sleepers::revision).
     pub(crate) revised: bool,

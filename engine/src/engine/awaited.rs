@@ -1,5 +1,5 @@
-//! What a leader waits for. A write brings it one report from its log store and one from each follower, and only one or two of them let
-//! it do anything. A driver may leave the others in its queue until something else wakes it.
+//! What a leader waits for. For each write, its log store reports a flush, and each follower's task reports an answer. The leader
+//! needs only some of these to commit and apply the write. A driver may leave the others in its queue until something else wakes it.
 
 use super::Engine;
 use super::state::Role;

@@ -322,7 +322,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.renew_leadership(now);
         debug_assert!(
             !unawaited || self.commands.len() == ordered,
-            "write {io} was not awaited, but mattered"
+            "`awaits_flush` was false, but the flush of write {io} has ordered commands"
         );
     }
 

@@ -9,7 +9,7 @@
 //! election. These things end it:
 //!
 //! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then sends a heartbeat at
-//!   once, and the usual ones afterwards. If it [rests early](Engine::rest_early), new entries take the place of the first one.
+//!   once, and the usual ones afterwards. If it [rests early](Engine::rest_early), it sends new entries without this heartbeat.
 //! - A follower gets any message of a leader that does not ask for rest, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.

@@ -70,21 +70,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
         self.work.published_at = (beat + unused).min(now);
         (self.work.headline, self.work.metrics_due) = (headline, None);
-        // Before the metrics are locked, because a network adapter may read them.
+        // Ask the network before the metrics are locked, because an adapter may read them.
         for (_, peer) in self.work.networks.iter_mut() {
             peer.known_version = peer.network.known_version();
         }
-        let (mut revised, mut other_members) = (event, false);
+        let (mut revised, mut membership_changed) = (event, false);
         self.metrics.send_if_modified(|metrics| {
             let RaftMetrics { state, current_leader, misfit, .. } = *metrics;
-            other_members = event && self.update_membership(metrics);
+            membership_changed = event && self.update_membership(metrics);
             let updated = self.update_metrics(metrics);
             announce(Announced { state, current_leader, misfit }, metrics);
             revised |= updated.revised;
             // The handle has a receiver that never waits. If it is the only one, the new values are stored and nobody is woken.
-            (updated.changed || other_members) && (event || self.metrics.receiver_count() > 1)
+            (updated.changed || membership_changed) && (event || self.metrics.receiver_count() > 1)
         });
-        if other_members {
+        if membership_changed {
             self.forget_networks();
         }
         if event {

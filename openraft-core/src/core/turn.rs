@@ -110,11 +110,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         .await
     }
 
-    /// What must wake the core. On a disk, this saves a leader up to two of the four turns of a write. What does not wake it waits at
-    /// most until its next heartbeat is due.
+    /// Decides whether flushes and reports wake the core. With a log on disk, a leader so saves up to two of the four turns of a write.
+    /// It handles them at the latest when its next heartbeat is due.
     fn awaited(&self) -> Awaited {
         Awaited {
-            // The span of a write shows when it became durable.
+            // If writes are traced, the core must note the time of the flush at once.
             flush: self.engine.awaits_flush() || self.work.journeys.are_followed(),
             // Reports wait only between a commit and its notice: that is when the slower followers answer.
             reports: self.work.commit_due.is_none() || self.engine.awaits_reports(),
