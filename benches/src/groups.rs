@@ -116,8 +116,8 @@ impl Cost {
     }
 
     /// Prints a line of the table that has only the writes to all groups.
-    pub fn print_floor(groups: u64, all_groups_per_s: f64) {
-        println!("{groups:>7} {:<79} {all_groups_per_s:>12.0}", "(the bare algorithm)");
+    pub fn print_floor(groups: u64, floor: &str, all_groups_per_s: f64) {
+        println!("{groups:>7} {:<79} {all_groups_per_s:>12.0}", format!("({floor})"));
     }
 
     /// Prints this as a line of the table.
@@ -237,8 +237,8 @@ impl Groups {
         times
     }
 
-    /// Writes in a second.
-    async fn load<G: Group>(&self, leaders: &[G::Leader]) -> f64 {
+    /// The writes in a second if each client writes to one of these groups after the other.
+    pub async fn load<G: Group>(&self, leaders: &[G::Leader]) -> f64 {
         let outcome = closed_loop(self.clients(), |client| {
             let (leaders, mut at) = (leaders.to_vec(), client);
             move || {

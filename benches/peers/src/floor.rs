@@ -86,11 +86,16 @@ struct Cluster {
 impl Cluster {
     /// A cluster that the first node leads.
     fn new(nodes: u64, purges: bool) -> Self {
+        Self::led_by(0, nodes, purges)
+    }
+
+    /// A cluster whose leader is at this place in `nodes`.
+    fn led_by(leader: usize, nodes: u64, purges: bool) -> Self {
         let nodes = (1..=nodes).map(|id| Node::new(id, nodes, purges)).collect();
         let mut cluster = Self { nodes, messages: Vec::new() };
-        cluster.nodes[0].raft.campaign().expect("nobody leads yet");
+        cluster.nodes[leader].raft.campaign().expect("nobody leads yet");
         cluster.settle();
-        assert_eq!(cluster.nodes[0].raft.raft.state, StateRole::Leader);
+        assert_eq!(cluster.nodes[leader].raft.raft.state, StateRole::Leader);
         cluster
     }
 
@@ -121,6 +126,11 @@ impl Cluster {
         self.settle();
         assert_eq!(self.nodes[0].applied_writes, expected, "a write was lost");
     }
+}
+
+/// The nodes of a cluster in which the one at the place `leader` was elected, and nothing is under way.
+pub(crate) fn elected(nodes: u64, leader: usize) -> impl Iterator<Item = RawNode<MemStorage>> {
+    Cluster::led_by(leader, nodes, false).nodes.into_iter().map(|node| node.raft)
 }
 
 /// Measures one cell: in memory the algorithm, in this thread; on disk, raw files.

@@ -7,16 +7,19 @@
 //! - [`table`]: which cells are measured, alternately, and how they are shown.
 //! - [`openraft_cluster`]: the peer.
 //! - [`floor`]: the algorithm alone, or the disk alone.
+//! - [`actors`]: the algorithm and the disk together, for many groups.
 //! - [`spinner`]: keeps the cores awake.
 
 // Benchmarks use the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod actors;
 mod floor;
 mod openraft_cluster;
 mod spinner;
 mod table;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -50,6 +53,9 @@ enum Apart {
         /// For how many seconds each thing is measured.
         #[arg(long, default_value_t = 5.0)]
         seconds: f64,
+        /// Keep the logs on disk, below this directory. openraft is then left out, and the bare algorithm writes to raw files.
+        #[arg(long)]
+        disk: Option<PathBuf>,
     },
     /// Measures groups, given as JSON, on this library.
     #[command(hide = true)]
@@ -77,16 +83,25 @@ fn measure(cell: &str, how: fn(&Cell) -> Measured) -> Result<(), String> {
     Ok(())
 }
 
-/// One line for this library, one for the peer and one for the bare algorithm, for each number of groups.
-fn compare_groups(numbers: &[u64], seconds: f64) -> Result<(), String> {
+/// For each number of groups, one line for this library, one for the peer if the logs are in memory, and one for the bare algorithm.
+fn compare_groups(numbers: &[u64], seconds: f64, disk: Option<&Path>) -> Result<(), String> {
     Cost::print_heading();
     for &groups in numbers {
         let (groups, measured_ms) = (groups.max(1), (seconds * 1_000.0) as u64);
         let groups = Groups { groups, nodes: 3, clients: 64, measured_ms, idle_ms: measured_ms, disk: None };
-        for command in ["our-groups", "peer-groups"] {
-            apart::<Cost>(command, &groups)?.print();
+        if let Some(disk) = disk {
+            let failed = |error| format!("{}: {error}", disk.display());
+            let dir = tempfile::tempdir_in(disk).map_err(failed)?;
+            let groups = Groups { disk: Some(dir.path().to_owned()), ..groups };
+            apart::<Cost>("our-groups", &groups)?.print();
+            let floor = actors::measure(&groups, dir.path()).map_err(failed)?;
+            Cost::print_floor(groups.groups, "the bare algorithm on raw files", floor);
+        } else {
+            for command in ["our-groups", "peer-groups"] {
+                apart::<Cost>(command, &groups)?.print();
+            }
+            Cost::print_floor(groups.groups, "the bare algorithm", floor::measure_groups(&groups));
         }
-        Cost::print_floor(groups.groups, floor::measure_groups(&groups));
     }
     Ok(())
 }
@@ -107,7 +122,7 @@ fn main() -> ExitCode {
     let Arguments { command, table } = Arguments::parse();
     let done = match command {
         None => table::run(&table),
-        Some(Apart::Groups { groups, seconds }) => compare_groups(&groups, seconds),
+        Some(Apart::Groups { groups, seconds, disk }) => compare_groups(&groups, seconds, disk.as_deref()),
         Some(Apart::OurGroups { groups }) => measure_groups(&groups, Groups::measure),
         Some(Apart::PeerGroups { groups }) => {
             measure_groups(&groups, async |groups| Ok(openraft_cluster::measure_groups(groups).await))
