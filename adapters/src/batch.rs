@@ -85,7 +85,7 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
 
     fn with_encoded(entries: Vec<Entry<C>>, weight: u64, encoded: OnceLock<EncodedBatch>) -> Arc<Self> {
         assert!(!entries.is_empty(), "a batch must contain at least one entry");
-        let mut runs = Few::None;
+        let mut runs = Few::NONE;
         let first_index = entries[0].log_id.index;
         let (mut next, mut leader, mut was_membership) = (first_index, None, false);
         for (start, entry) in entries.iter().enumerate() {

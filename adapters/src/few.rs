@@ -5,15 +5,17 @@ use std::ops::Deref;
 /// A list that allocates memory only for more than one element.
 #[derive(Clone)]
 pub(crate) enum Few<T> {
-    None,
     One(T),
+    /// Also the empty list. With only two variants, reading the list needs a single comparison.
     Many(Vec<T>),
 }
 
 impl<T> Few<T> {
+    pub(crate) const NONE: Self = Few::Many(Vec::new());
+
     pub(crate) fn push(&mut self, next: T) {
         match self {
-            Few::None => *self = Few::One(next),
+            Few::Many(all) if all.is_empty() => *self = Few::One(next),
             Few::Many(all) => all.push(next),
             Few::One(_) => {
                 let first = std::mem::replace(self, Few::Many(Vec::with_capacity(4)));
@@ -27,7 +29,6 @@ impl<T> Few<T> {
     /// Adds the elements of `more`.
     pub(crate) fn append(&mut self, more: Self) {
         match more {
-            Few::None => {}
             Few::One(next) => self.push(next),
             Few::Many(all) => all.into_iter().for_each(|next| self.push(next)),
         }
@@ -39,7 +40,6 @@ impl<T> Deref for Few<T> {
 
     fn deref(&self) -> &[T] {
         match self {
-            Few::None => &[],
             Few::One(one) => std::slice::from_ref(one),
             Few::Many(all) => all,
         }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn it_is_the_list_of_all_that_was_put_there() {
-        let mut few = Few::None;
+        let mut few = Few::NONE;
         for count in 0..5 {
             assert_eq!(*few, (0..count).collect::<Vec<_>>()[..]);
             let mut twice = few.clone();

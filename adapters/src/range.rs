@@ -71,7 +71,7 @@ impl<C: RaftTypeConfig> Clone for EntryRange<C> {
 
 impl<C: RaftTypeConfig> Default for EntryRange<C> {
     fn default() -> Self {
-        Self { parts: Few::None }
+        Self { parts: Few::NONE }
     }
 }
 
@@ -174,7 +174,7 @@ impl<C: RaftTypeConfig> EntryRange<C> {
         if Some(indexes.start) <= self.first_index() && self.end_index() <= Some(indexes.end) {
             return self.clone();
         }
-        let mut parts = Few::None;
+        let mut parts = Few::NONE;
         for part in self.parts.iter() {
             let from = indexes.start.max(part.first_index());
             let to = indexes.end.min(part.end_index());
@@ -189,7 +189,7 @@ impl<C: RaftTypeConfig> EntryRange<C> {
 
     /// The first entries that weigh at most `max_bytes` together, but at least one.
     pub fn limit(&self, max_bytes: u64) -> Self {
-        let mut parts: Few<BatchSlice<C>> = Few::None;
+        let mut parts: Few<BatchSlice<C>> = Few::NONE;
         let mut left = max_bytes;
         for part in self.parts.iter() {
             if part.weight() <= left {

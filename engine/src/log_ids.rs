@@ -1,5 +1,7 @@
 //! `LogIds`: the log id at every index. It stores only the few log ids where the leader changes.
 
+use smallvec::SmallVec;
+
 use crate::{LogId, LogIdOptionExt, NodeId};
 
 /// The log ids of a log, without its entries: where the log begins and ends, and where the entries of each leader
@@ -8,13 +10,13 @@ use crate::{LogId, LogIdOptionExt, NodeId};
 pub(crate) struct LogIds<NID> {
     purged: Option<LogId<NID>>,
     /// The first log id of each leader after `purged`, ascending in leader id and index.
-    starts: Vec<LogId<NID>>,
+    starts: SmallVec<[LogId<NID>; 2]>,
     last: Option<LogId<NID>>,
 }
 
 impl<NID: NodeId> LogIds<NID> {
     pub(crate) fn new(purged: Option<LogId<NID>>, starts: Vec<LogId<NID>>, last: Option<LogId<NID>>) -> Self {
-        Self { purged, starts, last }
+        Self { purged, starts: starts.as_slice().into(), last }
     }
 
     /// Gives back memory that is not in use.
@@ -39,6 +41,10 @@ impl<NID: NodeId> LogIds<NID> {
         }
         if index >= self.last.next_index() {
             return None;
+        }
+        // Nearly always, the entry follows the first one of the last leader.
+        if let Some(last) = self.starts.last().filter(|last| last.index < index) {
+            return Some(LogId { leader_id: last.leader_id, index });
         }
         let after = self.starts.partition_point(|start| start.index <= index);
         let start = self.starts.get(after.checked_sub(1)?)?;
@@ -100,7 +106,7 @@ impl<NID: NodeId> LogIds<NID> {
             return;
         }
         if !self.holds(&upto) {
-            *self = Self { purged: Some(upto), starts: Vec::new(), last: Some(upto) };
+            *self = Self { purged: Some(upto), starts: SmallVec::new(), last: Some(upto) };
             return;
         }
         if let Some(next) = self.get(upto.index + 1) {

@@ -168,6 +168,13 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.voters().is_empty()
     }
 
+    /// Whether the leader is to make a learner a voter as soon as it has caught up.
+    pub(crate) fn has_learner_to_promote(&self) -> bool {
+        // A leader asks this for every report. Usually all nodes vote, and need not be read.
+        let all_vote = self.voters().first().is_some_and(|voters| voters.len() == self.0.nodes.len());
+        !all_vote && self.0.nodes.values().any(|member| member.promote)
+    }
+
     /// Whether the node of `replica` is a member, with this store.
     pub fn knows(&self, replica: &Replica<NID>) -> bool {
         self.0.nodes.get(&replica.node_id).is_some_and(|member| member.store_id == replica.store_id)

@@ -24,6 +24,15 @@ impl Timestamp {
         self.0
     }
 
+    /// The earliest of these deadlines, or `None` if none is set.
+    #[inline]
+    pub fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
+        // This runs in every turn, and compiles to a few instructions without a branch.
+        let earliest =
+            deadlines.iter().fold(u64::MAX, |min, deadline| min.min(deadline.map_or(u64::MAX, |at| at.0)));
+        (earliest < u64::MAX || deadlines.iter().any(Option::is_some)).then_some(Timestamp(earliest))
+    }
+
     /// The time from `earlier` to `self`; zero if `earlier` is not before `self`.
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -68,6 +77,16 @@ impl fmt::Display for HumanTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_earliest_deadline_is_none_only_if_none_is_set() {
+        let values = [None, Some(0), Some(7), Some(u64::MAX)].map(|nanos| nanos.map(Timestamp::from_nanos));
+        for one in values {
+            for other in values {
+                assert_eq!(Timestamp::earliest([one, None, other]), one.into_iter().chain(other).min());
+            }
+        }
+    }
 
     #[test]
     fn timestamps_add_durations_and_a_difference_is_never_negative() {

@@ -110,7 +110,9 @@ impl Budget {
 
     /// The weight of the tail has changed from `before` to `after`.
     pub(crate) fn tail_changed(&self, before: u64, after: u64) {
-        if let Some(SharedBudget(common)) = &self.shared {
+        if before != after
+            && let Some(SharedBudget(common)) = &self.shared
+        {
             // Wraps around if it became less, which is a subtraction.
             common.kept.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         }

@@ -9,13 +9,17 @@ use tokio::sync::oneshot;
 use crate::message::WriteResult;
 use crate::{ForwardToLeader, WriteError, WriteReply};
 
+/// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and each write allocates room
+/// for its answer.
+pub(crate) type Answer<C, T> = Result<T, Box<WriteError<C>>>;
+
 /// The channel to the caller of a write. If it is dropped without an answer, the caller learns that the core has ended.
 pub(crate) enum WriteCaller<C: RaftTypeConfig> {
-    One(oneshot::Sender<WriteResult<C>>),
+    One(oneshot::Sender<Answer<C, WriteReply<C>>>),
     /// The caller of several writes. Each write has a clone.
     Many(Arc<Group<C>>),
     /// The caller opens a client session, and needs no reply of the state machine.
-    Opens(oneshot::Sender<Result<LogIdOf<C>, WriteError<C>>>),
+    Opens(oneshot::Sender<Answer<C, LogIdOf<C>>>),
 }
 
 /// Collects the replies for the caller of several writes. It answers when all replies are there, or at the first error.
@@ -24,15 +28,12 @@ pub(crate) struct Group<C: RaftTypeConfig>(Mutex<Option<Collected<C>>>);
 struct Collected<C: RaftTypeConfig> {
     replies: Vec<WriteReply<C>>,
     expected: usize,
-    tx: oneshot::Sender<Result<Vec<WriteReply<C>>, WriteError<C>>>,
+    tx: oneshot::Sender<Answer<C, Vec<WriteReply<C>>>>,
 }
 
 impl<C: RaftTypeConfig> WriteCaller<C> {
     /// The channel to the caller of `expected` writes.
-    pub(crate) fn of_many(
-        expected: usize,
-        tx: oneshot::Sender<Result<Vec<WriteReply<C>>, WriteError<C>>>,
-    ) -> Self {
+    pub(crate) fn of_many(expected: usize, tx: oneshot::Sender<Answer<C, Vec<WriteReply<C>>>>) -> Self {
         let collected = Collected { replies: Vec::with_capacity(expected), expected, tx };
         Self::Many(Arc::new(Group(Mutex::new(Some(collected)))))
     }
@@ -40,9 +41,9 @@ impl<C: RaftTypeConfig> WriteCaller<C> {
     /// Sends the answer. Does nothing if the caller no longer waits.
     pub(crate) fn answer(self, result: WriteResult<C>) {
         match self {
-            Self::One(tx) => drop(tx.send(result)),
+            Self::One(tx) => drop(tx.send(result.map_err(Box::new))),
             Self::Many(group) => group.take_in(result),
-            Self::Opens(tx) => drop(tx.send(result.map(|written| written.log_id))),
+            Self::Opens(tx) => drop(tx.send(result.map(|written| written.log_id).map_err(Box::new))),
         }
     }
 
@@ -87,7 +88,7 @@ impl<C: RaftTypeConfig> Group<C> {
                 }
                 Ok(std::mem::take(&mut collected.replies))
             }
-            Err(error) => Err(error),
+            Err(error) => Err(Box::new(error)),
         };
         if let Some(collected) = held.take() {
             let _ = collected.tx.send(answer);
@@ -103,9 +104,9 @@ mod tests {
 
     openraft_adapters::declare_raft_types!(T: D = String, R = u8);
 
-    type Answer = oneshot::Receiver<Result<Vec<WriteReply<T>>, WriteError<T>>>;
+    type Replies = oneshot::Receiver<Answer<T, Vec<WriteReply<T>>>>;
 
-    fn group(parts: usize) -> (Vec<WriteCaller<T>>, Answer) {
+    fn group(parts: usize) -> (Vec<WriteCaller<T>>, Replies) {
         let (tx, rx) = oneshot::channel();
         let WriteCaller::Many(group) = WriteCaller::of_many(parts, tx) else { unreachable!("just made") };
         ((0..parts).map(|_| WriteCaller::Many(group.clone())).collect(), rx)
@@ -129,11 +130,11 @@ mod tests {
         let by = ForwardToLeader { leader: None };
         let (mut parts, rx) = group(2);
         parts.remove(0).replaced(by.clone());
-        assert_eq!(rx.await.unwrap(), Err(WriteError::NotLeader(by.clone())));
+        assert_eq!(rx.await.unwrap(), Err(WriteError::NotLeader(by.clone()).into()));
         let (mut parts, rx) = group(2);
         parts.remove(0).answer(Ok(reply(1)));
         parts.remove(0).replaced(by);
-        assert!(matches!(rx.await.unwrap(), Err(WriteError::OutcomeUnknown { .. })));
+        assert!(matches!(*rx.await.unwrap().unwrap_err(), WriteError::OutcomeUnknown { .. }));
     }
 
     #[tokio::test]
@@ -142,7 +143,7 @@ mod tests {
         parts.remove(0).answer(Ok(reply(1)));
         parts.remove(0).answer(Err(WriteError::NotProposedInTime));
         parts.remove(0).answer(Ok(reply(3)));
-        assert_eq!(rx.await.unwrap(), Err(WriteError::NotProposedInTime));
+        assert_eq!(rx.await.unwrap(), Err(WriteError::NotProposedInTime.into()));
         let (parts, rx) = group(2);
         drop(parts);
         assert!(rx.await.is_err());

@@ -46,6 +46,8 @@ impl<C: RaftTypeConfig> Waiting<C> {
                 return;
             }
             if old.is_empty() {
+                // So the next message goes to the start of the buffer, where the last one was, and finds it in the processor's caches.
+                old.clear();
                 std::mem::swap(old, new);
             } else {
                 old.append(new);

@@ -13,7 +13,7 @@ use openraft_replication::SnapshotProvider as _;
 use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::budget::{Budget, NoRoom, Reservation};
-use crate::caller::WriteCaller;
+use crate::caller::{Answer, WriteCaller};
 use crate::gate::Gate;
 use crate::inbox::Inbox;
 use crate::leadership::Hooks;
@@ -261,10 +261,11 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Waits for the core's answer to a write.
-    async fn outcome<T>(&self, rx: oneshot::Receiver<Result<T, WriteError<C>>>) -> Result<T, WriteError<C>> {
+    async fn outcome<T>(&self, rx: oneshot::Receiver<Answer<C, T>>) -> Result<T, WriteError<C>> {
         match rx.await {
-            Ok(result) => result,
-            Err(_) => Err(WriteError::Fatal(self.cause().await)),
+            Ok(answer) => answer.map_err(|error| *error),
+            // In a box, because it would make the future of every write several times as large.
+            Err(_) => Err(WriteError::Fatal(Box::pin(self.cause()).await)),
         }
     }
 

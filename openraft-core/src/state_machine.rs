@@ -589,7 +589,7 @@ mod tests {
             using: Arc::new(oneshot::channel().0),
         };
         applier.execute(StateMachineCommand::InstallSnapshot { meta }).await.unwrap();
-        assert!(matches!(told.try_recv(), Ok(Err(WriteError::OutcomeUnknown { .. }))));
+        assert!(matches!(*told.try_recv().unwrap().unwrap_err(), WriteError::OutcomeUnknown { .. }));
         assert!(waits.try_recv().is_err());
     }
 }

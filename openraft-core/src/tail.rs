@@ -52,6 +52,16 @@ const SPARE_BYTES: u64 = 128 << 10;
 /// How many parts at the end are searched one by one, before a binary search.
 const NEAR: usize = 8;
 
+/// How far the log has come. Each field is the index of the first entry that has not come so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reached {
+    pub(crate) flushed: u64,
+    pub(crate) committed: u64,
+    pub(crate) applied: u64,
+    /// By all followers; `None` if there are none.
+    pub(crate) replicated: Option<u64>,
+}
+
 /// An index, and the weight of the entries in memory from this index on (`behind`).
 #[derive(Clone, Copy)]
 struct Mark {
@@ -126,6 +136,16 @@ impl<C: RaftTypeConfig> Inner<C> {
             .take_while(move |part| part.first_index().is_some_and(|first| first < indexes.end))
     }
 
+    /// Moves the settled mark forward to `end`, and gives the bytes of the entries before it back to the budget.
+    fn settle(&mut self, end: u64, budget: &Budget) {
+        if end > self.settled.index {
+            let held = self.settled.behind;
+            self.move_mark(|inner| &mut inner.settled, end);
+            budget.release(held - self.settled.behind);
+            self.evict(budget.tail_limit() / FORMS);
+        }
+    }
+
     /// Drops the oldest parts that may be dropped, while the total weight is more than `limit`.
     fn evict(&mut self, limit: u64) {
         self.evict_before(self.settled.index, limit);
@@ -183,27 +203,25 @@ impl<C: RaftTypeConfig> Tail<C> {
     /// the budget.
     pub(crate) fn settle(&self, end: u64) {
         let mut inner = self.lock();
-        if end > inner.settled.index {
-            let released = inner.settled.behind;
-            inner.move_mark(|inner| &mut inner.settled, end);
-            let released = released - inner.settled.behind;
-            self.budget.release(released);
-            let before = inner.weight;
-            inner.evict(self.budget.tail_limit() / FORMS);
-            self.budget.tail_changed(before, inner.weight);
-        }
+        let before = inner.weight;
+        inner.settle(end, &self.budget);
+        self.budget.tail_changed(before, inner.weight);
     }
 
-    /// Drops old entries that every follower has, except for [`SPARE_BYTES`]. `needed` is the first index that a follower lacks; `None`
-    /// if there are no followers. The entry before it stays, because the next append names it.
-    pub(crate) fn trim(&self, needed: Option<u64>) {
+    /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
+    /// except for [`SPARE_BYTES`]. Returns two weights: of the entries here that are not committed, and of those that are committed but
+    /// not applied.
+    pub(crate) fn advance(&self, reached: Reached) -> (u64, u64) {
         let mut inner = self.lock();
         let before = inner.weight;
-        if before > SPARE_BYTES {
-            let end = inner.settled.index.min(needed.unwrap_or(u64::MAX));
-            inner.evict_before(end.saturating_sub(1), SPARE_BYTES);
-            self.budget.tail_changed(before, inner.weight);
-        }
+        inner.move_mark(|inner| &mut inner.committed, reached.committed);
+        inner.move_mark(|inner| &mut inner.applied, reached.applied);
+        inner.settle(reached.flushed.min(reached.applied), &self.budget);
+        // The entry before the first one that a follower lacks stays, because the next append names it.
+        let end = inner.settled.index.min(reached.replicated.unwrap_or(u64::MAX));
+        inner.evict_before(end.saturating_sub(1), SPARE_BYTES);
+        self.budget.tail_changed(before, inner.weight);
+        (inner.committed.behind, inner.applied.behind.saturating_sub(inner.committed.behind))
     }
 
     /// Drops all entries that may be dropped.
@@ -213,15 +231,6 @@ impl<C: RaftTypeConfig> Tail<C> {
         inner.evict(0);
         inner.parts.shrink_to_fit();
         self.budget.tail_changed(before, inner.weight);
-    }
-
-    /// Notes that entries before `committed` are committed, and those before `applied` are applied. Returns two
-    /// weights: of the entries here that are not committed, and of those that are committed but not applied.
-    pub(crate) fn decided(&self, committed: u64, applied: u64) -> (u64, u64) {
-        let mut inner = self.lock();
-        inner.move_mark(|inner| &mut inner.committed, committed);
-        inner.move_mark(|inner| &mut inner.applied, applied);
-        (inner.committed.behind, inner.applied.behind.saturating_sub(inner.committed.behind))
     }
 
     /// Removes the entries from `since` on, because the log was truncated there.
@@ -356,13 +365,19 @@ mod tests {
         let (budget, tail, one) = tail(100_000);
         let (spare, first) = (SPARE_BYTES / one, || tail.lock().first().unwrap());
         (0..4 * spare).for_each(|index| push(&budget, &tail, index..index + 1));
-        tail.settle(2 * spare);
-        tail.trim(Some(10));
+        let reached =
+            Reached { flushed: 2 * spare, committed: 4 * spare, applied: 4 * spare, replicated: None };
+        tail.advance(Reached { replicated: Some(10), ..reached });
         assert_eq!(first(), 9, "the next append names the entry before those that the follower lacks");
-        tail.trim(None);
-        assert_eq!(first(), 2 * spare - 1, "entries that are not settled stay");
-        tail.settle(4 * spare);
-        tail.trim(None);
+        tail.advance(reached);
+        assert_eq!(
+            (first(), budget.held()),
+            (2 * spare - 1, 2 * spare * one),
+            "entries that are not flushed stay"
+        );
+        tail.advance(Reached { flushed: 4 * spare, applied: 0, ..reached });
+        assert_eq!(first(), 2 * spare - 1, "and so do those that are not applied");
+        tail.advance(Reached { flushed: 4 * spare, ..reached });
         assert_eq!((first(), budget.held()), (3 * spare, 0));
     }
 
@@ -400,20 +415,21 @@ mod tests {
         let (budget, tail, one) = tail(4);
         push(&budget, &tail, 0..2);
         push(&budget, &tail, 2..6);
-        assert_eq!(tail.decided(0, 0), (6 * one, 0));
-        tail.decided(3, 1);
-        assert_eq!(tail.decided(0, 0), (3 * one, 2 * one));
+        let decided = |committed, applied| tail.advance(Reached { committed, applied, ..Reached::default() });
+        assert_eq!(decided(0, 0), (6 * one, 0));
+        decided(3, 1);
+        assert_eq!(decided(0, 0), (3 * one, 2 * one));
         tail.truncate(4);
-        assert_eq!(tail.decided(0, 0), (one, 2 * one));
+        assert_eq!(decided(0, 0), (one, 2 * one));
         // Flushed parts are dropped to make room before they are committed and applied.
         tail.settle(4);
         push(&budget, &tail, 4..8);
         assert!(tail.read(2..8, u64::MAX).is_none(), "they left");
-        assert_eq!(tail.decided(0, 0), (4 * one, 0));
-        tail.decided(7, 7);
-        assert_eq!(tail.decided(0, 0), (one, 0));
+        assert_eq!(decided(0, 0), (4 * one, 0));
+        decided(7, 7);
+        assert_eq!(decided(0, 0), (one, 0));
         tail.purge(LogId::new(1, 1, 9), 10);
-        assert_eq!((tail.decided(0, 0), budget.held()), ((0, 0), 0));
+        assert_eq!((decided(0, 0), budget.held()), ((0, 0), 0));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! handle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft_adapters::engine::{Leadership, Pace, ProgressWindows, SenderConfig};
@@ -10,7 +10,7 @@ use openraft_adapters::{
     Env, LogIdOf, RaftLogReader, RaftNetwork, RaftTypeConfig, ReplicaOf, TaskHandle, VoteOf,
 };
 
-use crate::line_rate_loop::nanos;
+use crate::signals::Signals;
 use crate::{LeaderUpdate, ReplicationUpdate, Slot, SnapshotProvider, TailReader};
 
 /// Limits of one follower's task.
@@ -149,10 +149,7 @@ impl<C: RaftTypeConfig> ReplicationContext<C> {
 pub struct ReplicationHandle<C: RaftTypeConfig> {
     session: u64,
     inbox: Arc<Slot<LeaderUpdate<C>>>,
-    /// The promise that heartbeats ask for, in nanoseconds.
-    promise: Arc<AtomicU64>,
-    /// Whether the follower needs a snapshot.
-    snapshot_wanted: Arc<AtomicBool>,
+    signals: Arc<Signals>,
     task: TaskHandle,
 }
 
@@ -160,11 +157,10 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
     pub(crate) fn new(
         session: u64,
         inbox: Arc<Slot<LeaderUpdate<C>>>,
-        promise: Arc<AtomicU64>,
-        snapshot_wanted: Arc<AtomicBool>,
+        signals: Arc<Signals>,
         task: TaskHandle,
     ) -> Self {
-        Self { session, inbox, promise, snapshot_wanted, task }
+        Self { session, inbox, signals, task }
     }
 
     /// The task's session.
@@ -175,13 +171,13 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
     /// From the next update on, heartbeats ask for this promise: see `Engine::heartbeat_promise`. Before the first call,
     /// they ask for that of the [context](ReplicationContext::promise).
     pub fn ask_promise(&self, promise: Duration) {
-        self.promise.store(nanos(promise), Ordering::Relaxed);
+        self.signals.ask_promise(promise);
     }
 
     /// Makes the task send a snapshot with the next update, although the follower has acknowledged these entries. It has
     /// lost one of them, and the log does not have it any more.
     pub fn send_snapshot(&self) {
-        self.snapshot_wanted.store(true, Ordering::Relaxed);
+        self.signals.snapshot_wanted.store(true, Ordering::Relaxed);
     }
 
     /// Tells the task what to replicate.

@@ -13,6 +13,7 @@ mod fetch;
 mod line_rate_loop;
 mod replies;
 mod sending;
+mod signals;
 mod slot;
 mod traits;
 mod update;

@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use openraft_adapters::{
 use tokio::task::coop;
 
 use crate::fetch::{FetchError, Fetched, Source};
+use crate::signals::{Signals, take_flag};
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
 
 /// The task takes at most this many events in one turn. So a busy stream does not delay sending and reporting.
@@ -57,12 +57,11 @@ fn start<C: RaftTypeConfig>(
 ) -> ReplicationHandle<C> {
     let (session, inbox) = (context.session, context.inbox.clone());
     let env = context.env.clone();
-    let promise = Arc::new(AtomicU64::new(nanos(context.promise)));
+    let signals = Arc::new(Signals::new(context.promise));
     // In a box, because the task's future would hold the whole value several times.
-    let snapshot_wanted = Arc::<AtomicBool>::default();
-    let state = Box::new(LineRate::new(context, sender, promise.clone(), snapshot_wanted.clone()));
+    let state = Box::new(LineRate::new(context, sender, signals.clone()));
     let task = env.spawn("replication", line_rate_loop(state));
-    ReplicationHandle::new(session, inbox, promise, snapshot_wanted, task)
+    ReplicationHandle::new(session, inbox, signals, task)
 }
 
 /// Replicates to one follower until it is told to stop. It sends while the windows are open, and never waits for an answer
@@ -84,19 +83,11 @@ async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     }
 }
 
-/// A duration in nanoseconds, as the handle passes it to the task.
-pub(crate) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
-}
-
 /// The task's state.
 pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) ctx: ReplicationContext<C>,
     pub(crate) source: Source<C>,
-    /// The promise that heartbeats ask for, in nanoseconds.
-    promise: Arc<AtomicU64>,
-    /// Whether to send a snapshot although the log has all entries that the follower needs.
-    snapshot_wanted: Arc<AtomicBool>,
+    pub(crate) signals: Arc<Signals>,
     pub(crate) sender: Sender<C::NodeId>,
     /// The stream of appends. It is opened when there is something to send, and dropped when it breaks.
     pub(crate) stream: Option<Box<dyn AppendStream<C>>>,
@@ -106,8 +97,6 @@ pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) fetch: Option<BoxFuture<'static, Result<Fetched<C>, FetchError>>>,
     /// The snapshot transfer under way.
     pub(crate) snapshot: Option<BoxFuture<'static, SnapshotStep<C>>>,
-    /// Whether the connection has taken more of the snapshot since the last report.
-    pub(crate) snapshot_taken: Arc<AtomicBool>,
     /// Whether the last read of the log store failed.
     pub(crate) read_failed: bool,
     /// Whether to tell the core that the log store has failed again. It is told once.
@@ -147,15 +136,9 @@ pub(crate) enum Event<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> LineRate<C> {
-    fn new(
-        ctx: ReplicationContext<C>,
-        sender: Sender<C::NodeId>,
-        promise: Arc<AtomicU64>,
-        snapshot_wanted: Arc<AtomicBool>,
-    ) -> Self {
+    fn new(ctx: ReplicationContext<C>, sender: Sender<C::NodeId>, signals: Arc<Signals>) -> Self {
         Self {
-            promise,
-            snapshot_wanted,
+            signals,
             source: Source { tail: ctx.tail.clone(), log: ctx.log.clone(), leader_id: ctx.vote.leader_id() },
             reachable: sender.report().reachable,
             sender,
@@ -163,7 +146,6 @@ impl<C: RaftTypeConfig> LineRate<C> {
             heartbeats: VecDeque::new(),
             fetch: None,
             snapshot: None,
-            snapshot_taken: Arc::default(),
             read_failed: false,
             unreadable: false,
             reported: ReplicationUpdate::new(ctx.session, ctx.target),
@@ -210,7 +192,9 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
         self.expire(now);
         // The core needs this report to commit entries, so it comes before sending. Sending may change the report again.
-        self.put_report();
+        if self.sender.progress().matched() != self.reported.matched {
+            self.put_report();
+        }
         self.send_what_is_due(now);
         self.put_report();
         self.arm_alarm();
@@ -266,8 +250,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
             return;
         }
         let LeaderUpdate { last, committed, position, heartbeat, state_hash, .. } = update;
-        let promise = Duration::from_nanos(self.promise.load(Ordering::Relaxed));
-        if take_flag(&self.snapshot_wanted) {
+        let promise = self.signals.promise();
+        if take_flag(&self.signals.snapshot_wanted) {
             self.sender.on_snapshot_wanted();
         }
         self.sender.update(LeaderNews { last, committed, position, heartbeat, state_hash, promise });
@@ -301,7 +285,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         let update = ReplicationUpdate {
             report: self.sender.report(),
             unreadable: std::mem::take(&mut self.unreadable),
-            snapshot_moves: take_flag(&self.snapshot_taken),
+            snapshot_moves: take_flag(&self.signals.snapshot_taken),
             ended: self.gave_up,
         };
         if update != self.reported {
@@ -311,12 +295,6 @@ impl<C: RaftTypeConfig> LineRate<C> {
             }
         }
     }
-}
-
-/// Clears a flag, and returns whether it was set. It seldom is, and reading costs much less than swapping.
-#[inline]
-fn take_flag(flag: &AtomicBool) -> bool {
-    flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
 }
 
 /// Polls the future in `held`, if there is one, and removes it when it is ready.

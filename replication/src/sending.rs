@@ -1,7 +1,7 @@
 //! Carries out what the sender decides: sends heartbeats, appends and snapshots.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use openraft_adapters::{
 
 use crate::fetch::Load;
 use crate::line_rate_loop::{LineRate, SnapshotStep};
+use crate::signals::Signals;
 
 impl<C: RaftTypeConfig> LineRate<C> {
     /// Sends everything that the sender allows now.
@@ -80,7 +81,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             session = self.ctx.session, target = %self.ctx.target, snapshot = header.meta.snapshot_id,
             log_id = ?header.meta.last_log_id, "sends a snapshot: the log no longer holds what the follower lacks"
         );
-        let source = Box::new(Watched { source: snapshot.source, taken: self.snapshot_taken.clone() });
+        let source = Box::new(Watched { source: snapshot.source, signals: self.signals.clone() });
         self.snapshot = Some(Box::pin(send(header, source).map(SnapshotStep::Answered)));
         Ok(())
     }
@@ -90,7 +91,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
 /// before.
 struct Watched {
     source: Box<dyn SnapshotSource>,
-    taken: Arc<AtomicBool>,
+    signals: Arc<Signals>,
 }
 
 #[async_trait]
@@ -100,7 +101,7 @@ impl SnapshotSource for Watched {
     }
 
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
-        self.taken.store(true, Ordering::Relaxed);
+        self.signals.snapshot_taken.store(true, Ordering::Relaxed);
         self.source.read_at(offset, max_bytes).await
     }
 }

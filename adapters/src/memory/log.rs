@@ -128,14 +128,14 @@ impl<C: RaftTypeConfig> Log<C> {
 
     fn append(&mut self, entries: EntryRange<C>) -> Result<(), StorageError> {
         let Some(first) = entries.first_index() else { return Ok(()) };
-        let next = self.last_log_id().next_index();
+        let next = self.parts.back().and_then(EntryRange::end_index).unwrap_or(self.purged.next_index());
         if first != next {
             return Err(StorageError::message(
                 format!("appending {entries:?}"),
                 format!("the next entry must have index {next}"),
             ));
         }
-        let mut leader = self.leader_starts.back().and_then(|_| self.last_log_id()).map(|id| id.leader_id);
+        let mut leader = self.leader_starts.back().map(|start| start.leader_id);
         for run in entries.runs() {
             let log_id = run.log_id();
             if leader != Some(log_id.leader_id) {

@@ -27,7 +27,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.committed < last
             || last == Some(leader.first_own)
             || last == stored.log_id
-            || stored.membership.nodes().values().any(|member| member.promote)
+            || stored.membership.has_learner_to_promote()
             || !leader.reads.is_empty()
             || leader.asked.is_some()
             || leader.transfer.is_some()

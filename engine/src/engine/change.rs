@@ -425,10 +425,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Promotes learners that should become voters by themselves, if they have caught up, no other change is under way
     /// and the voters answer. The log states which learners these are, so every leader knows.
     pub(super) fn consider_promotion(&mut self, now: Timestamp) {
-        if self.timing.asked.is_some() {
+        let membership = &self.membership().membership;
+        if self.timing.asked.is_some() || !membership.has_learner_to_promote() {
             return;
         }
-        let membership = &self.membership().membership;
         let wishes = membership.nodes().iter().filter(|(_, member)| member.promote);
         let ready: BTreeSet<NID> =
             wishes.filter(|(id, _)| self.is_caught_up(now, id)).map(|(id, _)| *id).collect();

@@ -104,14 +104,6 @@ pub enum ServerState {
     Leader,
 }
 
-/// The earlier one of two deadlines.
-fn earlier(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        (one, other) => one.or(other),
-    }
-}
-
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The present role of this node.
     pub fn role(&self) -> ServerState {
@@ -228,14 +220,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// When to call [`handle_deadline`](Engine::handle_deadline) next; `None` if the engine waits for no deadline.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let timing = &self.timing;
-        let of_role = match self.state.role {
+        match self.state.role {
             Role::Leader(_) => {
                 let leaving = timing.leaving.values().copied().min();
-                [timing.transfer, timing.asked, leaving].into_iter().fold(timing.heartbeat, earlier)
+                Timestamp::earliest([
+                    timing.heartbeat,
+                    timing.transfer,
+                    timing.asked,
+                    leaving,
+                    timing.snapshot,
+                ])
             }
-            _ => timing.election,
-        };
-        earlier(of_role, timing.snapshot)
+            _ => Timestamp::earliest([timing.election, timing.snapshot]),
+        }
     }
 
     /// The commands since the last call, in order.
@@ -550,6 +547,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     fn settle_memberships(&mut self) {
         let committed = self.state.committed;
         let memberships = &mut self.state.memberships;
+        if memberships.len() == 1 {
+            return;
+        }
         let settled = memberships.iter().rposition(|stored| stored.log_id <= committed).unwrap_or(0);
         memberships.drain(..settled);
     }

@@ -448,14 +448,13 @@ impl<NID: NodeId> Sender<NID> {
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let waits = self.state.leader.heartbeat || self.has_news_for_heartbeat();
         let room = self.state.heartbeats.len() < self.config.pace.max_heartbeats.max(1);
-        let deadlines = [
+        Timestamp::earliest([
             self.timing.heartbeat_pause.until(),
             self.timing.data_pause.until(),
             self.heartbeat_lost_at(),
             self.append_lost_at(),
             self.heartbeat_gap_ends().filter(|_| waits && room && !self.timing.heartbeat_pause.is_waiting()),
-        ];
-        deadlines.into_iter().flatten().min()
+        ])
     }
 
     fn heartbeat_lost_at(&self) -> Option<Timestamp> {

@@ -62,7 +62,8 @@ impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let mut out = Vec::new();
+        // With room for the record that makes it full, unless that is a large one.
+        let mut out = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
         if std::mem::take(&mut self.header_due) {
             out.push(VERSION);
             out.extend_from_slice(&self.view.applied_index().unwrap_or(NOTHING_APPLIED).to_le_bytes());

@@ -19,6 +19,7 @@ use crate::leadership::LeaderView;
 use crate::message::RaftMsg;
 use crate::sleepers::Sleepers;
 use crate::state_machine::StateMachineCommand;
+use crate::tail::Reached;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
@@ -177,11 +178,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             (self.work.commit_untold, self.work.commit_due) = (false, None);
             self.tell_followers(replicate);
         }
-        self.work.undecided =
-            self.tail.decided(self.engine.committed().next_index(), self.engine.applied().next_index());
-        let settled = self.engine.applied().min(self.engine.flushed());
-        self.tail.settle(settled.map_or(0, |settled| settled.index + 1));
-        self.tail.trim(self.engine.followers().map(|(_, matched, _)| matched.next_index()).min());
+        self.work.undecided = self.tail.advance(Reached {
+            flushed: self.engine.flushed().next_index(),
+            committed: self.engine.committed().next_index(),
+            applied: self.engine.applied().next_index(),
+            replicated: self.engine.followers().map(|(_, matched, _)| matched.next_index()).min(),
+        });
         self.publish_metrics(now);
         Ok(())
     }

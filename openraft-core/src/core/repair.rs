@@ -149,8 +149,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// At the end of each turn: takes the next step of a repair.
+    #[inline]
     pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        let Some(cause) = self.work.repair.cause.clone() else { return Ok(()) };
+        match &self.work.repair.cause {
+            Some(cause) => self.continue_repair(now, cause.clone()),
+            None => Ok(()),
+        }
+    }
+
+    #[cold]
+    fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
         let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
         let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
         let damaged = inside.into_iter().find(|damaged| !damaged.is_empty());

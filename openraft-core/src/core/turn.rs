@@ -147,7 +147,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn arm_alarm(&mut self) -> Option<Timestamp> {
         let gathers_until = self.gathers_until();
         let work = &mut self.work;
-        let deadlines = [
+        let nearest = Timestamp::earliest([
             gathers_until,
             self.engine.next_deadline(),
             work.earliest_deadline,
@@ -157,8 +157,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             work.repair.deadline(),
             work.retries_until.filter(|until| *until > work.turned_at),
             Some(work.awake_until).filter(|until| *until > work.turned_at),
-        ];
-        let nearest = deadlines.into_iter().flatten().min()?;
+        ])?;
         work.alarm.checked(work.turned_at);
         work.alarm.arm(&self.env, nearest);
         Some(nearest)

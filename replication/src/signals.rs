@@ -1,0 +1,40 @@
+//! `Signals`: what others tell a follower's task without waking it. The task reads them in its next turn.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// They share one allocation, because the task reads them in every turn.
+#[derive(Debug, Default)]
+pub(crate) struct Signals {
+    /// The promise that heartbeats ask for, in nanoseconds.
+    promise: AtomicU64,
+    /// Whether to send a snapshot although the log has all entries that the follower needs.
+    pub(crate) snapshot_wanted: AtomicBool,
+    /// Whether the connection has taken more of the snapshot since the last report.
+    pub(crate) snapshot_taken: AtomicBool,
+}
+
+impl Signals {
+    pub(crate) fn new(promise: Duration) -> Self {
+        let signals = Self::default();
+        signals.ask_promise(promise);
+        signals
+    }
+
+    /// The promise that heartbeats ask for.
+    #[inline]
+    pub(crate) fn promise(&self) -> Duration {
+        Duration::from_nanos(self.promise.load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn ask_promise(&self, promise: Duration) {
+        self.promise.store(u64::try_from(promise.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+}
+
+/// Clears a flag, and returns whether it was set. It seldom is, and reading costs much less than swapping.
+#[inline]
+pub(crate) fn take_flag(flag: &AtomicBool) -> bool {
+    flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
+}
