@@ -63,6 +63,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait: their messages would delay
     /// each other until no leader could stay.
     pub campaigns_at_once: usize,
+    /// If the groups that this node leads send more heartbeats together, they leave out notices of commits, and idle ones rest early.
+    /// Default 1,000.
+    pub heartbeats_per_second: u32,
     /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in `config`.
     pub budget: SharedBudget,
     /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it has led them for five
@@ -103,6 +106,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             budget: SharedBudget::new(Config::default().memory_budget_bytes),
             config: Config { rest_ms: Some(REST_MS), ..Config::default() },
             campaigns_at_once: 64,
+            heartbeats_per_second: 1_000,
             spread_leaders: false,
             version: Arc::new(|| ClusterVersion::FIRST),
             env: Env::tokio(),
@@ -446,7 +450,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         };
         let process = parts.store.draw()?;
         let (changes, groups) = (Changes::default(), Mutex::new(groups));
-        let sleepers = Sleepers::with_campaigns(parts.env.clone(), parts.campaigns_at_once);
+        let sleepers =
+            Sleepers::with_limits(parts.env.clone(), parts.campaigns_at_once, parts.heartbeats_per_second);
         let ((asks_members, disk_is_stuck), arrived) = (Default::default(), Arriving::done());
         let inner = Arc::new(Inner {
             parts,

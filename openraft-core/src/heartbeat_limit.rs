@@ -1,4 +1,4 @@
-//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above 1,000 a second, the groups leave out those that
+//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit, the groups leave out those that
 //! they do not need:
 //!
 //! - Notices of commits. If writes are spread over many groups, each write is a batch of its own, and its notice costs nearly as
@@ -10,24 +10,56 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use openraft_engine::Timestamp;
 
-/// The average time between two heartbeats of a node that is at its limit.
-const INTERVAL_NS: u64 = 1_000_000;
-/// How many may be sent at once after a pause.
-const BURST: u64 = 64;
+/// After a pause, the heartbeats of this time may be sent at once.
+const BURST_NS: u64 = 64_000_000;
 
-/// The time at which the last heartbeat would have left if all had kept the interval.
-#[derive(Default)]
-pub(crate) struct HeartbeatLimit(AtomicU64);
+pub(crate) struct HeartbeatLimit {
+    /// The average time between two heartbeats of a node that is at its limit.
+    interval_ns: u64,
+    /// The time at which the last heartbeat would have left if all had kept the interval.
+    last_ns: AtomicU64,
+}
 
 impl HeartbeatLimit {
+    /// A limit of 0 counts as 1.
+    pub(crate) fn new(per_second: u32) -> Self {
+        Self { interval_ns: 1_000_000_000 / u64::from(per_second.max(1)), last_ns: AtomicU64::new(0) }
+    }
+
     /// Whether the node is below its limit.
     pub(crate) fn allows(&self, now: Timestamp) -> bool {
-        self.0.load(Relaxed) < now.as_nanos() + BURST * INTERVAL_NS
+        self.last_ns.load(Relaxed) < now.as_nanos() + BURST_NS
     }
 
     /// Counts a heartbeat to all followers of one group. However many were sent, the node is below its limit soon after the last.
     pub(crate) fn count(&self, now: Timestamp) {
-        let (now, longest) = (now.as_nanos(), 2 * BURST * INTERVAL_NS);
-        self.0.update(Relaxed, Relaxed, |last| last.clamp(now, now + longest) + INTERVAL_NS);
+        let now = now.as_nanos();
+        self.last_ns.update(Relaxed, Relaxed, |last| last.clamp(now, now + 2 * BURST_NS) + self.interval_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    /// How many heartbeats are allowed in ten seconds, if one is wanted every 100 µs.
+    fn allowed(per_second: u32) -> usize {
+        let limit = HeartbeatLimit::new(per_second);
+        let times = (0..100_000).map(|tick| Timestamp::from_nanos(tick * MS / 10));
+        times.filter(|now| limit.allows(*now)).inspect(|now| limit.count(*now)).count()
+    }
+
+    #[test]
+    fn a_node_may_send_as_many_as_its_limit_and_a_first_burst() {
+        assert_eq!([0, 1, 25, 1_000, u32::MAX].map(allowed), [11, 11, 252, 10_064, 100_000]);
+    }
+
+    #[test]
+    fn a_node_is_below_its_limit_soon_after_any_number_of_heartbeats() {
+        let limit = HeartbeatLimit::new(1_000);
+        (0..100_000).for_each(|_| limit.count(Timestamp::ZERO));
+        assert_eq!([65, 66].map(|ms| limit.allows(Timestamp::from_nanos(ms * MS))), [false, true]);
     }
 }

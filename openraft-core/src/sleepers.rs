@@ -19,6 +19,8 @@ use crate::heartbeat_limit::HeartbeatLimit;
 
 /// How many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
+/// How many heartbeats the groups of a node send together before they leave out some.
+const HEARTBEATS_PER_SECOND: u32 = 1_000;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);
@@ -96,13 +98,19 @@ impl Sleepers {
 
     /// Like [`new`](Self::new), with another limit on campaigns at the same time.
     pub fn with_campaigns(env: Env, at_once: usize) -> Self {
+        Self::with_limits(env, at_once, HEARTBEATS_PER_SECOND)
+    }
+
+    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second. If the groups send more
+    /// together, they leave out notices of commits, and idle ones rest early. They still send every heartbeat that a leader needs.
+    pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
         Self(Arc::new(Inner {
             env,
             beds: Mutex::default(),
             changed: Notify::new(),
             config: Mutex::default(),
-            campaigns: Campaigns::new(at_once),
-            heartbeat_limit: HeartbeatLimit::default(),
+            campaigns: Campaigns::new(campaigns_at_once),
+            heartbeat_limit: HeartbeatLimit::new(heartbeats_per_second),
             revision: AtomicU64::new(0),
         }))
     }

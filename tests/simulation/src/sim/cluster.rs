@@ -256,7 +256,7 @@ impl<S: Subject> Cluster<S> {
         let parts = RaftParts { config, replica, env, network, log, state_machine: Box::new(machine) };
         let starting = async {
             match parts.config.rest_ms {
-                Some(_) => start_group(parts).await,
+                Some(_) => start_group(parts, self.settings.heartbeats_per_second).await,
                 None => Raft::start(parts).await,
             }
         };
@@ -378,10 +378,13 @@ impl<S: Subject> Cluster<S> {
 }
 
 /// Starts a core that sleeps while it has nothing to do.
-async fn start_group<C: RaftTypeConfig>(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
+async fn start_group<C: RaftTypeConfig>(
+    parts: RaftParts<C>,
+    heartbeats_per_second: u32,
+) -> Result<Raft<C>, StartError<C>> {
     let budget = SharedBudget::new(parts.config.memory_budget_bytes);
     // There is one ticket for all campaigns of the node. If the core ever lost it, the node could not lead again.
-    let sleepers = Sleepers::with_campaigns(parts.env.clone(), 1);
+    let sleepers = Sleepers::with_limits(parts.env.clone(), 1, heartbeats_per_second);
     Raft::start_group(parts, &budget, &sleepers).await
 }
 

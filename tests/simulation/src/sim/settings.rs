@@ -49,6 +49,8 @@ pub(super) struct Settings {
     pub(super) weather: Weather,
     /// One time in this many, a task that could run lets other tasks run first. 0: never.
     pub(super) yield_one_in: u32,
+    /// The limit of a node whose group may rest. With a low one, the group behaves as if the node had many busy groups.
+    pub(super) heartbeats_per_second: u32,
     base: Config,
 }
 
@@ -99,7 +101,18 @@ impl Settings {
         let clients = rng.random_range(3..8);
         // Drawn from another value, as above.
         let sessions = bound / 2 % 2 == 0;
-        Self { nodes, spares: 7 - nodes, clients, sessions, drift, weather, yield_one_in, base }
+        let heartbeats_per_second = [1_000, 1_000, 25, 1][(bound / 4 % 4) as usize];
+        Self {
+            nodes,
+            spares: 7 - nodes,
+            clients,
+            sessions,
+            drift,
+            weather,
+            yield_one_in,
+            heartbeats_per_second,
+            base,
+        }
     }
 
     /// The configuration of a node from this start on. The nodes of a cluster may have different ones.

@@ -136,6 +136,8 @@ impl Nodes {
         (parts.env, parts.spread_leaders) = (env.clone(), true);
         // There are fewer tickets than groups, so that some groups always wait to campaign.
         parts.campaigns_at_once = 1 + (id % 2) as usize;
+        // Some nodes are always above their limit, some now and then, and some never.
+        parts.heartbeats_per_second = [1, 25, 1_000][(offset % 3) as usize];
         parts.version = Arc::new(|| ClusterVersion::NEWEST);
         (parts.config.seed, parts.config.snapshot_every_entries) = (self.chance.draw(Rng::random), None);
         self.observer.note(format!("n{id} starts"));
