@@ -27,7 +27,7 @@ impl Timestamp {
     /// The earliest of these deadlines, or `None` if none is set.
     #[inline]
     pub fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
-        // This runs in every turn, and compiles to a few instructions without a branch.
+        // This runs in every turn, and takes fewer instructions than `flatten().min()`.
         let earliest =
             deadlines.iter().fold(u64::MAX, |min, deadline| min.min(deadline.map_or(u64::MAX, |at| at.0)));
         (earliest < u64::MAX || deadlines.iter().any(Option::is_some)).then_some(Timestamp(earliest))

@@ -63,8 +63,8 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait: their messages would delay
     /// each other until no leader could stay.
     pub campaigns_at_once: usize,
-    /// If the groups that this node leads send more heartbeats together, they leave out notices of commits, and idle ones rest early.
-    /// Default 1,000.
+    /// How many heartbeats the groups that this node leads may send in a second, before they leave out notices of commits and idle ones
+    /// rest early. Default 1,000.
     pub heartbeats_per_second: u32,
     /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in `config`.
     pub budget: SharedBudget,

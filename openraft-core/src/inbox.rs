@@ -46,7 +46,7 @@ impl<C: RaftTypeConfig> Waiting<C> {
                 return;
             }
             if old.is_empty() {
-                // So the next message goes to the start of the buffer, where the last one was, and finds it in the processor's caches.
+                // This moves the queue back to the start of its buffer, which is most likely still in the processor's caches.
                 old.clear();
                 std::mem::swap(old, new);
             } else {

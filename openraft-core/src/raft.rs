@@ -264,7 +264,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     async fn outcome<T>(&self, rx: oneshot::Receiver<Answer<C, T>>) -> Result<T, WriteError<C>> {
         match rx.await {
             Ok(answer) => answer.map_err(|error| *error),
-            // In a box, because it would make the future of every write several times as large.
+            // In a box, because it is rare, and would make the future of every write larger.
             Err(_) => Err(WriteError::Fatal(Box::pin(self.cause()).await)),
         }
     }

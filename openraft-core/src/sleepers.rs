@@ -19,7 +19,7 @@ use crate::heartbeat_limit::HeartbeatLimit;
 
 /// How many groups of a node campaign at the same time.
 const CAMPAIGNS: usize = 64;
-/// How many heartbeats the groups of a node send together before they leave out some.
+/// How many heartbeats the groups of a node send in a second before they leave out some.
 const HEARTBEATS_PER_SECOND: u32 = 1_000;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
