@@ -5,6 +5,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::oneshot;
@@ -13,6 +14,9 @@ use crate::load::{Load, Outcome, closed_loop};
 
 const FILE_BYTES: u64 = 64 << 20;
 const BLOCK: usize = 4096;
+
+/// The queue of a [started](RawFile::start) file: the length of each append, and who waits for it.
+pub type Appends<W> = mpsc::Sender<(usize, W)>;
 
 /// A file that is written from its beginning to its end, and then again. It has no records and no checksums.
 pub struct RawFile {
@@ -59,11 +63,32 @@ impl RawFile {
         self.at += full as u64;
         self.file.sync_data()
     }
+
+    /// Gives the file to a thread. In each round, it appends as many bytes as all waiting appends state, syncs them, passes the waiter of each
+    /// to `synced`, and sleeps for `pause`. It ends when every sender is dropped, and panics if the disk fails.
+    pub fn start<W: Send + 'static>(
+        mut self,
+        pause: Duration,
+        synced: impl Fn(W) + Send + 'static,
+    ) -> (Appends<W>, JoinHandle<()>) {
+        let (queue, waiting) = mpsc::channel::<(usize, W)>();
+        let thread = std::thread::spawn(move || {
+            while let Ok(first) = waiting.recv() {
+                let round: Vec<_> = [first].into_iter().chain(waiting.try_iter()).collect();
+                self.append(&vec![7; round.iter().map(|(bytes, _)| bytes).sum()]).expect("the disk works");
+                round.into_iter().for_each(|(_, waiter)| synced(waiter));
+                std::thread::sleep(pause);
+            }
+        });
+        (queue, thread)
+    }
 }
 
 /// A raw file for each node of a cluster, with a thread that writes all that waits and syncs it. There is no Raft and no network.
 pub struct RawLogs {
-    queues: Vec<mpsc::Sender<oneshot::Sender<()>>>,
+    /// The length of an append.
+    bytes: usize,
+    queues: Vec<Appends<oneshot::Sender<()>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -73,21 +98,15 @@ impl RawLogs {
     /// # Errors
     /// If the disk fails or is full.
     pub fn create(dir: &Path, nodes: u64, bytes: usize) -> io::Result<Self> {
-        let mut logs = Self { queues: Vec::new(), threads: Vec::new() };
+        let mut logs = Self { bytes, queues: Vec::new(), threads: Vec::new() };
         for node in 1..=nodes {
-            let mut file = RawFile::create(&dir.join(format!("raw-{node}")))?;
-            let (queue, waiting) = mpsc::channel::<oneshot::Sender<()>>();
+            let file = RawFile::create(&dir.join(format!("raw-{node}")))?;
+            let (queue, thread) = file.start(Duration::ZERO, |synced: oneshot::Sender<()>| {
+                // The caller does not wait for a minority.
+                let _ = synced.send(());
+            });
             logs.queues.push(queue);
-            logs.threads.push(std::thread::spawn(move || {
-                while let Ok(first) = waiting.recv() {
-                    let round: Vec<_> = [first].into_iter().chain(waiting.try_iter()).collect();
-                    file.append(&vec![7; bytes * round.len()]).expect("the disk works");
-                    for synced in round {
-                        // The caller does not wait for a minority.
-                        let _ = synced.send(());
-                    }
-                }
-            }));
+            logs.threads.push(thread);
         }
         Ok(logs)
     }
@@ -99,7 +118,7 @@ impl RawLogs {
     pub async fn append(&self) {
         let mut answers = self.queues.iter().map(|queue| {
             let (synced, answer) = oneshot::channel();
-            queue.send(synced).expect("the disk works");
+            queue.send((self.bytes, synced)).expect("the disk works");
             answer
         });
         let (own, mut others) = (answers.next(), answers.collect::<FuturesUnordered<_>>());

@@ -52,13 +52,13 @@ const SPARE_BYTES: u64 = 128 << 10;
 /// How many parts at the end are searched one by one, before a binary search.
 const NEAR: usize = 8;
 
-/// How far the log has come. Each field is the index of the first entry that has not come so far.
+/// The progress of the log. Each field is an index: all entries before it are flushed, committed, and so on.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Reached {
     pub(crate) flushed: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
-    /// By all followers; `None` if there are none.
+    /// Stored by every follower; `None` if there are none.
     pub(crate) replicated: Option<u64>,
 }
 

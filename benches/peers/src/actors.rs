@@ -7,12 +7,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::sync::mpsc as blocking;
 use std::time::Duration;
 
 use openraft_bench::cell::Flavour;
 use openraft_bench::groups::{Group, Groups, WRITE_BYTES};
-use openraft_bench::raw_file::RawFile;
+use openraft_bench::raw_file::{Appends, RawFile};
 use raft::eraftpb::Message;
 use raft::storage::MemStorage;
 use raft::{RawNode, StateRole};
@@ -33,9 +32,8 @@ enum Event {
     Synced(u64),
 }
 
-/// Entries for a file, and who is told when they are durable.
-struct Append {
-    entries: usize,
+/// Who is told when the entries of a `Ready` are durable.
+struct Waiter {
     ready: u64,
     replica: Mailbox,
 }
@@ -44,7 +42,7 @@ struct Replica {
     raft: RawNode<MemStorage>,
     /// The mailboxes of all replicas of the group, in the order of their nodes.
     group: Vec<Mailbox>,
-    file: blocking::Sender<Append>,
+    file: Appends<Waiter>,
     /// The clients whose writes are not applied yet, in the order of the log.
     clients: VecDeque<oneshot::Sender<()>>,
     /// Messages that claim that entries are durable, each with the number of the `Ready` for which it waits.
@@ -91,8 +89,8 @@ impl Replica {
         if !ready.entries().is_empty() {
             self.raft.store().wl().append(ready.entries()).expect("entries follow one another");
             self.appended = ready.number();
-            let (entries, replica) = (ready.entries().len(), self.mailbox(self.raft.raft.id).clone());
-            self.file.send(Append { entries, ready: self.appended, replica }).expect("the disk works");
+            let waiter = Waiter { ready: self.appended, replica: self.mailbox(self.raft.raft.id).clone() };
+            self.file.send((ready.entries().len() * WRITE_BYTES, waiter)).expect("the disk works");
         }
         self.held.extend(ready.take_persisted_messages().into_iter().map(|message| (self.appended, message)));
         if self.raft.raft.state == StateRole::Leader {
@@ -116,20 +114,10 @@ impl Replica {
 }
 
 /// Starts the thread that appends to the file at `path`. It ends with the last replica.
-fn start_file(path: &Path, pause: Duration) -> io::Result<blocking::Sender<Append>> {
-    let mut file = RawFile::create(path)?;
-    let (queue, waiting) = blocking::channel::<Append>();
-    std::thread::spawn(move || {
-        while let Ok(first) = waiting.recv() {
-            let round: Vec<_> = [first].into_iter().chain(waiting.try_iter()).collect();
-            let entries: usize = round.iter().map(|append| append.entries).sum();
-            file.append(&vec![7; entries * WRITE_BYTES]).expect("the disk works");
-            for Append { ready, replica, .. } in round {
-                // The runtime may be shutting down.
-                let _ = replica.send(Event::Synced(ready));
-            }
-            std::thread::sleep(pause);
-        }
+fn start_file(path: &Path, pause: Duration) -> io::Result<Appends<Waiter>> {
+    let (queue, _) = RawFile::create(path)?.start(pause, |Waiter { ready, replica }| {
+        // The runtime may be shutting down.
+        let _ = replica.send(Event::Synced(ready));
     });
     Ok(queue)
 }
@@ -153,7 +141,7 @@ impl Group for Leader {
 }
 
 /// Starts a replica for each of the `files`. The nodes take turns to lead.
-fn start_group(number: u64, files: &[blocking::Sender<Append>]) -> Leader {
+fn start_group(number: u64, files: &[Appends<Waiter>]) -> Leader {
     let (nodes, leader) = (files.len() as u64, number as usize % files.len());
     let (group, mailboxes): (Vec<_>, Vec<_>) = files.iter().map(|_| mpsc::unbounded_channel()).unzip();
     for ((mut raft, mailbox), file) in floor::elected(nodes, leader).zip(mailboxes).zip(files) {
