@@ -22,8 +22,9 @@ pub struct Config {
     /// was cut off or paused then comes back without causing an election.
     pub pre_vote: bool,
     /// How much this node is preferred as leader, from 0 to 3. Default 3. When the leader is lost, a node waits longer
-    /// before its first campaign: for each step below 3, by the difference between the two election timeouts. The
-    /// priority has no other effect. It never takes leadership from another node.
+    /// before its first campaign: for each step below 3, by the difference between the two election timeouts. A node
+    /// never takes leadership from another one because of its priority. If it cannot be elected because it lacks the last entries, the
+    /// node that is elected in its place hands over to it when it has caught up.
     pub election_priority: u8,
     /// How long commit, the node's own disk or its state machine may make no progress while work waits, in
     /// milliseconds. Then a leader steps down. A node also does not campaign while its own disk or state machine is

@@ -5,6 +5,8 @@
 //!   much as its append. Followers then learn of a commit with the next append or regular heartbeat. Only stale reads can see this.
 //! - Those of idle leaders, which [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
 //!   write to a group that slept.
+//!
+//! Their [spare followers](openraft_engine::Engine::replicates_to_all) then also wait for entries up to a heartbeat interval.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -17,11 +17,6 @@ use crate::Config;
 use crate::campaigns::Campaigns;
 use crate::heartbeat_limit::HeartbeatLimit;
 
-/// How many groups of a node campaign at the same time.
-const CAMPAIGNS: usize = 64;
-/// How many heartbeats the groups of a node send in a second before they leave out some.
-const HEARTBEATS_PER_SECOND: u32 = 1_000;
-
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);
 const SECOND_NS: u64 = 1_000_000_000;
@@ -90,19 +85,25 @@ impl std::fmt::Debug for Sleepers {
 }
 
 impl Sleepers {
+    /// By default, this many groups of a node campaign at the same time.
+    pub const CAMPAIGNS_AT_ONCE: usize = 64;
+    /// By default, the groups of a node send this many heartbeats in a second before they leave out some.
+    pub const HEARTBEATS_PER_SECOND: u32 = 1_000;
+
     /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these groups campaign at the same
     /// time.
     pub fn new(env: Env) -> Self {
-        Self::with_campaigns(env, CAMPAIGNS)
+        Self::with_campaigns(env, Self::CAMPAIGNS_AT_ONCE)
     }
 
     /// Like [`new`](Self::new), with another limit on campaigns at the same time.
     pub fn with_campaigns(env: Env, at_once: usize) -> Self {
-        Self::with_limits(env, at_once, HEARTBEATS_PER_SECOND)
+        Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
     }
 
     /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second. If the groups send more
-    /// together, they leave out notices of commits, and idle ones rest early. They still send every heartbeat that a leader needs.
+    /// together, they leave out notices of commits, idle ones rest early, and followers that a quorum does not need get fewer appends.
+    /// They still send every heartbeat that a leader needs.
     pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
         Self(Arc::new(Inner {
             env,

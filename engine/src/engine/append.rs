@@ -148,6 +148,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             _ => return false,
         }
         self.timing.heard = Some(now);
+        self.timing.preferred = None;
         self.state.rests = false;
         self.state.leader_forgotten = false;
         // A leader sends only to members, so this node may have been admitted again.

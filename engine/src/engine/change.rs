@@ -247,6 +247,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = self.state.log.last();
         let log_end = last.next_index();
         let mut session = self.state.session;
+        self.timing.spare_followers.include_now(now);
         let (mut start, mut stop) = (Vec::new(), Vec::new());
         let Role::Leader(leader) = &mut self.state.role else { return };
         for (id, member) in stored.membership.nodes().iter().filter(|(id, _)| **id != me) {

@@ -192,6 +192,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.wake(now);
         let bound = self.is_bound(now, request.deposes) || self.refuses_at_rest(now, &request);
         let newer = request.vote > self.state.vote;
+        if request.last_log_id < self.state.log.last() {
+            self.note_candidate_behind(now, request.from.node_id);
+        }
         if request.pre_vote {
             let granted = newer && !bound && request.last_log_id >= self.state.log.last();
             return self.send_vote_reply(token, true, granted, false);

@@ -73,6 +73,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = LogId { leader_id, index: first + count - 1 };
         self.state.log.extend(last, count);
         self.sizes.append(count, bytes);
+        self.timing.spare_followers.note_proposal(bytes);
         let io = self.state.lane.submit(last.index + 1);
         self.push(Command::AppendInputEntries { io, first, last });
         self.push(Command::ReplicateInputEntries { last });
@@ -116,6 +117,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Draws a new position, and notes when.
     pub(super) fn draw_position(&mut self, now: Timestamp) -> u64 {
         self.state.position += 1;
+        // A follower that does not confirm it needs a heartbeat.
+        self.timing.spare_followers.include_next_time();
         let confirmed = match &self.state.role {
             Role::Leader(leader) => leader.followers.values().map(|follower| follower.confirmed).min(),
             _ => None,
@@ -232,7 +235,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // match.
         follower.needed = report.needed.max(follower.matched.next_index());
         let is_back = report.reachable && !follower.reachable;
+        let is_lost = follower.reachable && !report.reachable;
         follower.reachable = report.reachable;
+        if is_lost {
+            self.replace_if_needed(now, report.target.node_id);
+        }
         if is_back {
             // It has not agreed to rest.
             self.wake(now);
@@ -255,6 +262,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_promotion(now);
         self.confirm_reads();
         self.consider_purge(now);
+        self.hand_over_if_preferred(now, report.target.node_id);
         self.tell_target();
         self.renew_leadership(now);
     }
@@ -309,6 +317,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         self.advance_commit(self.state.log.get(index));
+        self.choose_needed_followers();
         self.settle_change(now);
     }
 
@@ -340,11 +349,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(token) = leader.change {
             self.respond(token, Reply::Membership(Err(ChangeRefused::LeadershipLost)));
         }
-        if let Some(Transfer { token, told, .. }) = leader.transfer {
+        if let Some(Transfer { token: Some(token), told, .. }) = leader.transfer {
             // Before it is told to campaign, the target cannot have ended this leadership: the transfer has failed.
             let result = if told { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
             self.respond(token, Reply::Transfer(result));
         }
+        self.timing.spare_followers = Default::default();
         let stop = leader.followers.values().map(|follower| follower.session).collect();
         self.push(Command::RebuildReplications { start: Vec::new(), stop });
         self.push(Command::AbandonWrites { since: self.state.committed.next_index() });

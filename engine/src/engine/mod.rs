@@ -2,6 +2,7 @@
 
 mod append;
 mod awaited;
+mod candidate_behind;
 mod change;
 #[cfg_attr(not(debug_assertions), path = "check_off.rs")]
 mod check;
@@ -18,6 +19,7 @@ mod renewal;
 pub(crate) mod rest;
 mod sign_of_life;
 mod snapshot;
+mod spare_followers;
 mod state;
 mod transfer;
 mod watchdog;
@@ -225,6 +227,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 let leaving = timing.leaving.values().copied().min();
                 Timestamp::earliest([
                     timing.heartbeat,
+                    timing.spare_followers.deadline(),
                     timing.transfer,
                     timing.asked,
                     leaving,
@@ -279,7 +282,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Does what is due at `now`, and nothing if no deadline has come. A leader sends a heartbeat, or steps down if no
-    /// quorum answers; it also ends transfers, questions to voters and replication to removed nodes that took too long.
+    /// quorum answers; it also ends transfers, questions to voters and replication to removed nodes that took too long, and
+    /// orders the entries that [spare followers](Engine::replicates_to_all) lack.
     /// A voter that does not lead begins a pre-vote or a campaign. Any node may order a snapshot.
     pub fn handle_deadline(&mut self, now: Timestamp) {
         self.enter("handle_deadline");
@@ -293,6 +297,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.expire_transfer(now);
                 self.expire_question(now);
                 self.expire_leaving(now);
+                self.replicate_to_spare_if_due(now);
                 self.beat_if_due(now);
             }
             _ if self.timing.election.is_some_and(|deadline| deadline <= now) => self.seek_election(now),

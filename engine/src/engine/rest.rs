@@ -200,6 +200,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// for it. A rest that has begun ends only if there is something to send: see `begin_or_end_rest`.
     pub(super) fn note_use(&mut self) {
         self.rest.used = true;
+        if self.rest.asked.is_some() {
+            // Only a message ends the rest of a follower.
+            self.timing.spare_followers.include_next_time();
+        }
         if !self.rest.resting {
             self.rest.interrupt();
         }

@@ -8,6 +8,7 @@ use litemap::LiteMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::spare_followers::SpareFollowers;
 use super::watchdog::{StepDown, Watch};
 use crate::log_ids::LogIds;
 use crate::log_lane::LogLane;
@@ -139,7 +140,8 @@ pub(crate) struct AskedChange<NID: NodeId, N: Node> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer<NID> {
     pub(crate) to: NID,
-    pub(crate) token: u64,
+    /// The token of the caller that waits for it. `None`: no caller has asked; the target has a higher priority.
+    pub(crate) token: Option<u64>,
     /// Whether the leader has told the target to campaign. It does so when the target has the whole log.
     pub(crate) told: bool,
 }
@@ -286,6 +288,8 @@ pub(crate) struct Timing<NID> {
     pub(crate) confirmed_at: LiteMap<NID, Timestamp>,
     /// Until when each follower's promise lasts, by this node's clock.
     pub(crate) promised_until: LiteMap<NID, Timestamp>,
+    /// Which followers may get entries later, and when.
+    pub(crate) spare_followers: SpareFollowers<NID>,
     /// The watchdog's notes on commit, flush and apply.
     pub(crate) commit_watch: Watch,
     pub(crate) flush_watch: Watch,
@@ -298,6 +302,8 @@ pub(crate) struct Timing<NID> {
     pub(crate) stepped_down: Option<StepDown>,
     /// When a leader's message came last.
     pub(crate) heard: Option<Timestamp>,
+    /// A node of higher priority that could not be elected because its log was behind, and until when this node hands over to it.
+    pub(crate) preferred: Option<(NID, Timestamp)>,
     /// When this node's promise, or the quiet period after a restart, ends. There is no timer for it: the engine checks
     /// it when another node asks for a vote, and when this node wants to campaign.
     pub(crate) promise_end: Option<Timestamp>,
@@ -327,6 +333,7 @@ impl<NID: NodeId> Timing<NID> {
             drawn: VecDeque::new(),
             confirmed_at: LiteMap::new(),
             promised_until: LiteMap::new(),
+            spare_followers: SpareFollowers::default(),
             commit_watch: Watch::default(),
             flush_watch: Watch::default(),
             apply_watch: Watch::default(),
@@ -334,6 +341,7 @@ impl<NID: NodeId> Timing<NID> {
             led_since: Timestamp::ZERO,
             stepped_down: None,
             heard: None,
+            preferred: None,
             promise_end: None,
             rest_end: Timestamp::ZERO,
             other_store: false,

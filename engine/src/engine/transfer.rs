@@ -24,7 +24,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn transfer_leader(&mut self, now: Timestamp, token: u64, to: Option<NID>) {
         self.enter("transfer_leader");
         let target = self.transfer_target(to);
-        let Role::Leader(leader) = &mut self.state.role else {
+        let Role::Leader(leader) = &self.state.role else {
             let leader = self.leader();
             return self.respond(token, Reply::Transfer(Err(TransferRefused::NotLeader { leader })));
         };
@@ -34,8 +34,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(to) = target else {
             return self.respond(token, Reply::Transfer(Err(TransferRefused::NoTarget)));
         };
+        self.begin_transfer(now, Some(token), to);
+    }
+
+    /// Begins a transfer. None may be under way.
+    pub(super) fn begin_transfer(&mut self, now: Timestamp, token: Option<u64>, to: NID) {
+        let Role::Leader(leader) = &mut self.state.role else { return };
         leader.transfer = Some(Transfer { to, token, told: false });
         self.timing.transfer = Some(now + self.config.election_timeout_min);
+        self.timing.spare_followers.include_now(now);
         self.tell_target();
     }
 
@@ -83,7 +90,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.timing.transfer = None;
         let Role::Leader(leader) = &mut self.state.role else { return };
-        if let Some(Transfer { to, token, .. }) = leader.transfer.take() {
+        if let Some(Transfer { to, token: Some(token), .. }) = leader.transfer.take() {
             self.respond(token, Reply::Transfer(Err(TransferRefused::TimedOut { to })));
         }
     }

@@ -23,6 +23,8 @@ use crate::tail::Reached;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
+/// How long followers that the quorum does not need may wait for entries.
+const SPARE_LAG: Duration = Duration::from_millis(10);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Carries out what the engine has ordered. `input` are the entries of the call just made.
@@ -102,7 +104,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 Command::ReplicateCommitted { .. } => self.work.commit_untold = true,
                 Command::SendHeartbeat { position } => {
                     let replicate = self.work.replicate.get_or_insert_default();
-                    replicate.heartbeat = true;
+                    (replicate.heartbeat, replicate.to_all) = (true, true);
                     replicate.position = position;
                 }
                 Command::SendVote { to, node, request } => self.send_vote(to, &node, request),
@@ -176,7 +178,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.note_untold_commit(now);
         if let Some(replicate) = self.work.replicate.take() {
             (self.work.commit_untold, self.work.commit_due) = (false, None);
-            self.tell_followers(replicate);
+            self.tell_followers(now, replicate);
         }
         self.work.undecided = self.tail.advance(Reached {
             flushed: self.engine.flushed().next_index(),
@@ -219,13 +221,25 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             });
         if due <= now {
             limit.inspect(|limit| limit.count(now));
-            self.work.replicate.get_or_insert_default();
+            self.work.replicate.get_or_insert_default().to_all = true;
         }
     }
 
-    /// Passes the leader's state to the task of each follower.
-    fn tell_followers(&self, replicate: Replicate) {
-        for replication in self.work.replications.values() {
+    /// How long spare followers may wait for entries. On a node above its limit on heartbeats, this is as long as they wait for the
+    /// notice of a commit.
+    fn spare_lag(&self, now: Timestamp) -> Duration {
+        let interval = Duration::from_millis(self.config.heartbeat_interval_ms);
+        let is_busy = self.sleepers.as_ref().is_some_and(|sleepers| !sleepers.heartbeat_limit().allows(now));
+        if is_busy { interval } else { interval.min(SPARE_LAG) }
+    }
+
+    /// Passes the leader's state to the task of each follower, unless the engine lets a spare one wait.
+    fn tell_followers(&mut self, now: Timestamp, replicate: Replicate) {
+        let lag = if replicate.to_all { Duration::ZERO } else { self.spare_lag(now) };
+        let to_all = self.engine.replicates_to_all(now, lag);
+        for (_, replication) in
+            self.work.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
+        {
             replication.handle.ask_promise(self.engine.heartbeat_promise());
             replication.handle.update(self.leader_update(replication.handle.session(), replicate));
         }

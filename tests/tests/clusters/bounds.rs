@@ -60,6 +60,8 @@ async fn after_bursts_and_refusals_nothing_is_held() {
         refused += results.iter().filter(|r| matches!(r, Err(WriteError::Overloaded { .. }))).count();
         let follower = cluster.others(leader)[0];
         // A follower that does not know of the commit yet may have a full budget too.
+        let last = results.iter().flatten().map(|written| written.log_id.index).max().unwrap();
+        cluster.applied(follower, last).await;
         nothing_held(&cluster).await;
         let turned_away = cluster.raft(follower).client_write(filler(0)).await;
         assert!(matches!(turned_away, Err(WriteError::NotLeader(_))), "{turned_away:?}");

@@ -15,4 +15,5 @@ mod repairs;
 mod sessions;
 mod sleep;
 mod snapshots;
+mod spare_followers;
 mod state_hashes;

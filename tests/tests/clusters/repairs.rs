@@ -89,6 +89,8 @@ async fn in_place_of_an_entry_that_the_others_have_purged_comes_a_snapshot() {
 async fn nodes_that_all_lack_an_entry_stay_up_and_say_so() {
     let mut cluster = Cluster::start(3, Config::default()).await;
     write(&cluster, 0..20).await;
+    // With this append, each node stores that the entries before it are committed.
+    write(&cluster, 20..21).await;
     restart_with_damage(&mut cluster, &[(1, 9), (2, 9), (3, 9)]).await;
     for id in 1..=3 {
         let wait = cluster.raft(id).wait(Some(Duration::from_secs(60)));

@@ -3,6 +3,7 @@
 mod appends;
 mod awaited;
 mod bench;
+mod candidates_behind;
 mod changes;
 #[cfg(debug_assertions)]
 mod checks;
@@ -24,6 +25,7 @@ mod renewals;
 mod rests;
 mod returns;
 mod snapshots;
+mod spare_followers;
 mod transfers;
 mod versions;
 mod watchdog;

@@ -1,0 +1,45 @@
+//! Elections in which the first candidate's log is behind. After a busy leader has failed, this is usual: its
+//! [spare followers](Engine::is_spare) lack the newest entries, and cannot win. Two rules keep this from making the outage longer, and from
+//! overriding the priorities. Both change only when campaigns and transfers begin.
+//!
+//! - In a cluster of three, the voter that refuses such a candidate campaigns without further waiting.
+//! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up.
+
+use super::Engine;
+use super::state::Role;
+use crate::quorum::{self, VoteResult};
+use crate::{Node, NodeId, Timestamp};
+
+impl<NID: NodeId, N: Node> Engine<NID, N> {
+    /// Called when `candidate` asks for a vote, and its log is behind this one.
+    pub(super) fn note_candidate_behind(&mut self, now: Timestamp, candidate: NID) {
+        let (Role::Follower, Some(heard)) = (&self.state.role, self.timing.heard) else { return };
+        let (voters, both) = (self.state.membership().membership.voters(), [self.id(), candidate]);
+        let (shortest, reluctance) = (heard + self.config.election_timeout_min, self.config.reluctance());
+        // A later deadline is that of a rest or of another attempt, or the driver has delayed it.
+        let first_by = heard + self.config.election_timeout_max + reluctance;
+        let Some(due) = self.timing.election.as_mut().filter(|due| **due <= first_by) else { return };
+        // With this node's priority, the candidate would still be waiting.
+        if !reluctance.is_zero() && now < shortest + reluctance {
+            self.timing.preferred = Some((candidate, first_by + self.config.election_timeout_max));
+        }
+        // If the two are a quorum, no third follower can split the votes.
+        if quorum::vote_result(voters, |id| Some(both.contains(id))) == VoteResult::Won {
+            *due = now.max(shortest).min(*due);
+        }
+    }
+
+    /// Called after each report of `follower`. Hands over to it if it was preferred in the election of this leader, and has the
+    /// leader's first entry.
+    pub(super) fn hand_over_if_preferred(&mut self, now: Timestamp, follower: NID) {
+        let Some((_, until)) = self.timing.preferred.filter(|(id, _)| *id == follower) else { return };
+        let Role::Leader(leader) = &self.state.role else { return };
+        if leader.followers.get(&follower).is_none_or(|known| known.matched < Some(leader.first_own)) {
+            return;
+        }
+        self.timing.preferred = None;
+        if now < until && leader.transfer.is_none() && self.membership().membership.is_voter(&follower) {
+            self.begin_transfer(now, None, follower);
+        }
+    }
+}
