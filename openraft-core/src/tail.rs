@@ -48,6 +48,8 @@ const FORMS: u64 = 2;
 /// The weight of the newest entries that stay although no follower lacks them, for the case that this node becomes the leader. If the
 /// tail kept more, new entries would get memory that is no longer in the processor's caches.
 const SPARE_BYTES: u64 = 128 << 10;
+/// The same in batches. A batch of one small entry takes several times its weight, and a node may have thousands of busy groups.
+const SPARE_PARTS: usize = 16;
 
 /// How many parts at the end are searched one by one, before a binary search.
 const NEAR: usize = 8;
@@ -148,12 +150,13 @@ impl<C: RaftTypeConfig> Inner<C> {
 
     /// Drops the oldest parts that may be dropped, while the total weight is more than `limit`.
     fn evict(&mut self, limit: u64) {
-        self.evict_before(self.settled.index, limit);
+        self.evict_before(self.settled.index, limit, usize::MAX);
     }
 
-    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the settled mark.
-    fn evict_before(&mut self, end: u64, limit: u64) {
-        while self.weight > limit {
+    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the settled mark. Also drops them while
+    /// there are more than `most_parts`.
+    fn evict_before(&mut self, end: u64, limit: u64, most_parts: usize) {
+        while self.weight > limit || self.parts.len() > most_parts {
             let Some(oldest) = self.parts.front() else { return };
             if oldest.end_index().is_none_or(|oldest| oldest > end) {
                 return;
@@ -209,8 +212,8 @@ impl<C: RaftTypeConfig> Tail<C> {
     }
 
     /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
-    /// except for [`SPARE_BYTES`]. Returns two weights: of the entries here that are not committed, and of those that are committed but
-    /// not applied.
+    /// except for the newest ([`SPARE_BYTES`], [`SPARE_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
+    /// that are committed but not applied.
     pub(crate) fn advance(&self, reached: Reached) -> (u64, u64) {
         let mut inner = self.lock();
         let before = inner.weight;
@@ -219,7 +222,7 @@ impl<C: RaftTypeConfig> Tail<C> {
         inner.settle(reached.flushed.min(reached.applied), &self.budget);
         // The entry before the first one that a follower lacks stays, because the next append names it.
         let end = inner.settled.index.min(reached.replicated.unwrap_or(u64::MAX));
-        inner.evict_before(end.saturating_sub(1), SPARE_BYTES);
+        inner.evict_before(end.saturating_sub(1), SPARE_BYTES, SPARE_PARTS);
         self.budget.tail_changed(before, inner.weight);
         (inner.committed.behind, inner.applied.behind.saturating_sub(inner.committed.behind))
     }
@@ -363,22 +366,34 @@ mod tests {
     #[test]
     fn of_the_entries_that_no_follower_lacks_only_the_newest_stay() {
         let (budget, tail, one) = tail(100_000);
-        let (spare, first) = (SPARE_BYTES / one, || tail.lock().first().unwrap());
-        (0..4 * spare).for_each(|index| push(&budget, &tail, index..index + 1));
-        let reached =
-            Reached { flushed: 2 * spare, committed: 4 * spare, applied: 4 * spare, replicated: None };
-        tail.advance(Reached { replicated: Some(10), ..reached });
-        assert_eq!(first(), 9, "the next append names the entry before those that the follower lacks");
+        // Four of these batches may stay.
+        let (batch, first) = (SPARE_BYTES / one / 4, || tail.lock().first().unwrap());
+        (0..16).for_each(|nth| push(&budget, &tail, nth * batch..(nth + 1) * batch));
+        let end = 16 * batch;
+        let reached = Reached { flushed: 8 * batch, committed: end, applied: end, replicated: None };
+        tail.advance(Reached { replicated: Some(2 * batch), ..reached });
+        assert_eq!(first(), batch, "the next append names the entry before those that the follower lacks");
         tail.advance(reached);
         assert_eq!(
             (first(), budget.held()),
-            (2 * spare - 1, 2 * spare * one),
+            (7 * batch, 8 * batch * one),
             "entries that are not flushed stay"
         );
-        tail.advance(Reached { flushed: 4 * spare, applied: 0, ..reached });
-        assert_eq!(first(), 2 * spare - 1, "and so do those that are not applied");
-        tail.advance(Reached { flushed: 4 * spare, ..reached });
-        assert_eq!((first(), budget.held()), (3 * spare, 0));
+        tail.advance(Reached { flushed: end, applied: 0, ..reached });
+        assert_eq!(first(), 7 * batch, "and so do those that are not applied");
+        tail.advance(Reached { flushed: end, ..reached });
+        assert_eq!((first(), budget.held()), (12 * batch, 0));
+    }
+
+    #[test]
+    fn of_small_batches_that_no_follower_lacks_only_a_few_stay() {
+        let (budget, tail, _) = tail(100_000);
+        (0..100).for_each(|index| push(&budget, &tail, index..index + 1));
+        let reached = Reached { flushed: 100, committed: 100, applied: 100, replicated: Some(10) };
+        tail.advance(reached);
+        assert_eq!(tail.lock().first(), Some(9));
+        tail.advance(Reached { replicated: Some(100), ..reached });
+        assert_eq!(tail.lock().first(), Some(100 - SPARE_PARTS as u64));
     }
 
     #[test]
