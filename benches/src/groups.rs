@@ -12,6 +12,8 @@ use openraft_adapters::memory::{MemGroups, MemRouter, MemStateMachine};
 use openraft_adapters::{Env, GroupStore};
 use openraft_core::Raft;
 use openraft_multi::{MultiParts, MultiRaft};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{self, Count, Types, address};
@@ -30,6 +32,16 @@ const STARTED_AT_ONCE: usize = 64;
 /// How long the groups have nothing to do before they count as idle. Their leaders then have asked for rest.
 const REST: Duration = Duration::from_secs(6);
 
+/// How a client chooses the group for its next write.
+#[derive(Clone, Copy, Debug)]
+pub enum Order {
+    /// All clients visit the groups in the same order, by [`STRIDE`]. They begin one behind the other, so at first a group gets the writes of
+    /// all clients in a short time, and stays in the processor's caches.
+    InTurn,
+    /// Each client draws its groups from a seed of its own.
+    AtRandom,
+}
+
 /// What is measured.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Groups {
@@ -37,7 +49,7 @@ pub struct Groups {
     pub groups: u64,
     /// How many nodes there are, each with a replica of every group.
     pub nodes: u64,
-    /// How many clients write, each to one group after the other.
+    /// How many clients write.
     pub clients: usize,
     /// For how long each thing is measured, in milliseconds.
     pub measured_ms: u64,
@@ -67,8 +79,10 @@ pub struct Cost {
     pub beside_busy_us: f64,
     /// Writes in a second if all clients write to one group.
     pub one_group_per_s: f64,
-    /// The same if they write to all groups.
+    /// The same if they write to all groups [in turn](Order::InTurn).
     pub all_groups_per_s: f64,
+    /// The same [at random](Order::AtRandom).
+    pub random_groups_per_s: f64,
     /// The same for [`RawLogs`] on the same disk; `None` in memory.
     pub raw_files_per_s: Option<f64>,
 }
@@ -101,7 +115,7 @@ impl Cost {
     /// Prints the names of the columns.
     pub fn print_heading() {
         println!(
-            "{:>7} {:>7} {:>12} {:>10} {:>10} {:>10} {:>12} {:>12} {:>12} {:>12}",
+            "{:>7} {:>7} {:>12} {:>10} {:>10} {:>10} {:>12} {:>12} {:>12} {:>12} {:>12}",
             "groups",
             "led s",
             "KiB/replica",
@@ -110,20 +124,22 @@ impl Cost {
             "next us",
             "beside busy",
             "one group/s",
-            "all groups/s",
+            "in turn/s",
+            "at random/s",
             "raw files/s"
         );
     }
 
-    /// Prints a line of the table that has only the writes to all groups.
-    pub fn print_floor(groups: u64, floor: &str, all_groups_per_s: f64) {
-        println!("{groups:>7} {:<79} {all_groups_per_s:>12.0}", format!("({floor})"));
+    /// Prints a line of the table that has only the writes to all groups: in turn, and perhaps at random.
+    pub fn print_floor(groups: u64, floor: &str, per_s: &[f64]) {
+        let rates: String = per_s.iter().map(|rate| format!(" {rate:>12.0}")).collect();
+        println!("{groups:>7} {:<79}{rates}", format!("({floor})"));
     }
 
     /// Prints this as a line of the table.
     pub fn print(&self) {
         println!(
-            "{:>7} {:>7.2} {:>12.1} {:>10.2} {:>10.1} {:>10.1} {:>12.1} {:>12.0} {:>12.0} {:>12}",
+            "{:>7} {:>7.2} {:>12.1} {:>10.2} {:>10.1} {:>10.1} {:>12.1} {:>12.0} {:>12.0} {:>12.0} {:>12}",
             self.groups.groups,
             self.led_s,
             self.replica_kib,
@@ -133,6 +149,7 @@ impl Cost {
             self.beside_busy_us,
             self.one_group_per_s,
             self.all_groups_per_s,
+            self.random_groups_per_s,
             self.raw_files_per_s.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}"))
         );
     }
@@ -207,7 +224,8 @@ impl Groups {
         }
         // With one group, there is no other.
         let others = &leaders[1.min(leaders.len() - 1)..];
-        let (one_group_per_s, beside) = join(self.load::<G>(&leaders[..1]), self.times::<G>(others)).await;
+        let (one_group_per_s, beside) =
+            join(self.load::<G>(&leaders[..1], Order::InTurn), self.times::<G>(others)).await;
         Cost {
             led_s,
             replica_kib,
@@ -216,7 +234,8 @@ impl Groups {
             next_write_us: median_us(next),
             beside_busy_us: median_us(beside),
             one_group_per_s,
-            all_groups_per_s: self.load::<G>(&leaders).await,
+            all_groups_per_s: self.load::<G>(&leaders, Order::InTurn).await,
+            random_groups_per_s: self.load::<G>(&leaders, Order::AtRandom).await,
             raw_files_per_s: None,
             groups: self,
         }
@@ -237,13 +256,18 @@ impl Groups {
         times
     }
 
-    /// The writes in a second if each client writes to one of these groups after the other.
-    pub async fn load<G: Group>(&self, leaders: &[G::Leader]) -> f64 {
+    /// The writes in a second if the clients write to these groups.
+    pub async fn load<G: Group>(&self, leaders: &[G::Leader], order: Order) -> f64 {
         let outcome = closed_loop(self.clients(), |client| {
-            let (leaders, mut at) = (leaders.to_vec(), client);
+            let (leaders, mut at, mut rng) =
+                (leaders.to_vec(), client, SmallRng::seed_from_u64(client as u64));
             move || {
                 at += 1;
-                let leader = leaders[at * STRIDE % leaders.len()].clone();
+                let nth = match order {
+                    Order::InTurn => at * STRIDE % leaders.len(),
+                    Order::AtRandom => rng.random_range(0..leaders.len()),
+                };
+                let leader = leaders[nth].clone();
                 async move {
                     G::write(&leader).await;
                     1

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use openraft_bench::cell::Flavour;
-use openraft_bench::groups::{Group, Groups, WRITE_BYTES};
+use openraft_bench::groups::{Group, Groups, Order, WRITE_BYTES};
 use openraft_bench::raw_file::{Appends, RawFile};
 use raft::eraftpb::Message;
 use raft::storage::MemStorage;
@@ -153,17 +153,17 @@ fn start_group(number: u64, files: &[Appends<Waiter>]) -> Leader {
     Leader(group[leader].clone())
 }
 
-/// The writes in a second if the clients write to one group after the other.
+/// The writes in a second if the clients write to all groups.
 ///
 /// # Errors
 /// If the disk fails or is full.
-pub(crate) fn measure(groups: &Groups, disk: &Path) -> io::Result<f64> {
+pub(crate) fn measure(groups: &Groups, disk: &Path, order: Order) -> io::Result<f64> {
     PAUSES.into_iter().try_fold(0.0, |best: f64, pause| {
         let files = (1..=groups.nodes).map(|node| start_file(&disk.join(format!("actors-{node}")), pause));
         let files = files.collect::<io::Result<Vec<_>>>()?;
         let rate = Flavour::Multi.runtime().block_on(async {
             let leaders: Vec<_> = (0..groups.groups).map(|number| start_group(number, &files)).collect();
-            groups.load::<Leader>(&leaders).await
+            groups.load::<Leader>(&leaders, order).await
         });
         Ok(best.max(rate))
     })

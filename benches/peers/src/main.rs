@@ -26,7 +26,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use openraft_bench::cell::{Cell, Flavour, Measured, apart};
 use openraft_bench::cluster;
-use openraft_bench::groups::{Cost, Groups};
+use openraft_bench::groups::{Cost, Groups, Order};
 
 #[derive(Parser)]
 #[command(
@@ -94,13 +94,17 @@ fn compare_groups(numbers: &[u64], seconds: f64, disk: Option<&Path>) -> Result<
             let dir = tempfile::tempdir_in(disk).map_err(failed)?;
             let groups = Groups { disk: Some(dir.path().to_owned()), ..groups };
             apart::<Cost>("our-groups", &groups)?.print();
-            let floor = actors::measure(&groups, dir.path()).map_err(failed)?;
-            Cost::print_floor(groups.groups, "the bare algorithm on raw files", floor);
+            let floor = |order| actors::measure(&groups, dir.path(), order).map_err(failed);
+            Cost::print_floor(
+                groups.groups,
+                "the bare algorithm on raw files",
+                &[floor(Order::InTurn)?, floor(Order::AtRandom)?],
+            );
         } else {
             for command in ["our-groups", "peer-groups"] {
                 apart::<Cost>(command, &groups)?.print();
             }
-            Cost::print_floor(groups.groups, "the bare algorithm", floor::measure_groups(&groups));
+            Cost::print_floor(groups.groups, "the bare algorithm", &[floor::measure_groups(&groups)]);
         }
     }
     Ok(())
