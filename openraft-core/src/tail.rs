@@ -47,9 +47,9 @@ const FORMS: u64 = 2;
 
 /// The weight of the newest entries that stay although no follower lacks them, for the case that this node becomes the leader. If the
 /// tail kept more, new entries would get memory that is no longer in the processor's caches.
-const SPARE_BYTES: u64 = 128 << 10;
+const KEPT_BYTES: u64 = 128 << 10;
 /// The same in batches. A batch of one small entry takes several times its weight, and a node may have thousands of busy groups.
-const SPARE_PARTS: usize = 16;
+const KEPT_PARTS: usize = 16;
 
 /// How many parts at the end are searched one by one, before a binary search.
 const NEAR: usize = 8;
@@ -212,7 +212,7 @@ impl<C: RaftTypeConfig> Tail<C> {
     }
 
     /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
-    /// except for the newest ([`SPARE_BYTES`], [`SPARE_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
+    /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
     /// that are committed but not applied.
     pub(crate) fn advance(&self, reached: Reached) -> (u64, u64) {
         let mut inner = self.lock();
@@ -222,7 +222,7 @@ impl<C: RaftTypeConfig> Tail<C> {
         inner.settle(reached.flushed.min(reached.applied), &self.budget);
         // The entry before the first one that a follower lacks stays, because the next append names it.
         let end = inner.settled.index.min(reached.replicated.unwrap_or(u64::MAX));
-        inner.evict_before(end.saturating_sub(1), SPARE_BYTES, SPARE_PARTS);
+        inner.evict_before(end.saturating_sub(1), KEPT_BYTES, KEPT_PARTS);
         self.budget.tail_changed(before, inner.weight);
         (inner.committed.behind, inner.applied.behind.saturating_sub(inner.committed.behind))
     }
@@ -367,7 +367,7 @@ mod tests {
     fn of_the_entries_that_no_follower_lacks_only_the_newest_stay() {
         let (budget, tail, one) = tail(100_000);
         // Four of these batches may stay.
-        let (batch, first) = (SPARE_BYTES / one / 4, || tail.lock().first().unwrap());
+        let (batch, first) = (KEPT_BYTES / one / 4, || tail.lock().first().unwrap());
         (0..16).for_each(|nth| push(&budget, &tail, nth * batch..(nth + 1) * batch));
         let end = 16 * batch;
         let reached = Reached { flushed: 8 * batch, committed: end, applied: end, replicated: None };
@@ -393,7 +393,7 @@ mod tests {
         tail.advance(reached);
         assert_eq!(tail.lock().first(), Some(9));
         tail.advance(Reached { replicated: Some(100), ..reached });
-        assert_eq!(tail.lock().first(), Some(100 - SPARE_PARTS as u64));
+        assert_eq!(tail.lock().first(), Some(100 - KEPT_PARTS as u64));
     }
 
     #[test]

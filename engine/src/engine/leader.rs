@@ -117,7 +117,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Draws a new position, and notes when.
     pub(super) fn draw_position(&mut self, now: Timestamp) -> u64 {
         self.state.position += 1;
-        // A follower that does not confirm it needs a heartbeat.
+        // Spare followers get it with the next entries. Otherwise they would need a heartbeat.
         self.timing.spare_followers.include_next_time();
         let confirmed = match &self.state.role {
             Role::Leader(leader) => leader.followers.values().map(|follower| follower.confirmed).min(),
