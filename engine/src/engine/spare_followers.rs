@@ -66,9 +66,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] now. Returns true if all followers do, and false if the
     /// [spare](Self::is_spare) ones do not. A driver that never calls this sends all entries to all followers at once.
     ///
-    /// All followers get the entries if they have got none for half of `lag`. So a leader with few writes has no spare followers. If
-    /// no such batch comes, the engine orders `ReplicateInputEntries` again, when `lag` has passed since they got the last ones. It does so
-    /// after 5 ms already if the entries are not committed by then. Pass zero if all followers get a message anyway.
+    /// A batch goes to all followers if half of `lag` has passed since the last one that did. So a leader with few writes leaves nobody
+    /// out. If followers were left out and no such batch comes, the engine orders `ReplicateInputEntries` again when the whole `lag` has
+    /// passed. If their missing entries are not committed after 5 ms, it does so then. Pass zero if all followers get a message anyway.
     pub fn replicates_to_all(&mut self, now: Timestamp, lag: Duration) -> bool {
         self.enter("replicates_to_all");
         let spare = &mut self.timing.spare_followers;
