@@ -171,6 +171,16 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         None
     }
 
+    /// Whether the store to which this log belongs has lost writes that it had acknowledged, in any of its groups. A store
+    /// that holds several groups returns `true` for all of them, also after a restart, from the moment when one of them saves
+    /// a vote that [is set back](crate::engine::SavedVote::is_set_back). The core asks before it handles messages, so this
+    /// must be cheap.
+    ///
+    /// With the default, each group learns of the loss from its own leader.
+    fn is_set_back(&self) -> bool {
+        false
+    }
+
     /// The entries of the log that are known to be damaged: a read failed because what is stored is not what was written.
     /// In ascending order, without overlaps. The core gets them from other nodes, and passes them to
     /// [`repair`](Self::repair).

@@ -87,6 +87,10 @@ pub struct SavedVote<NID> {
 
 /// The promise cap of a [lost](SavedVote::lost) vote.
 pub(crate) const LOST: Duration = Duration::MAX;
+/// The promise cap of a store that was [set back](SavedVote::set_back).
+pub(crate) const SET_BACK: Duration = Duration::new(u64::MAX, 0);
+/// The promise cap of a log whose committed entries were [contradicted](SavedVote::contradicted).
+pub(crate) const CONTRADICTED: Duration = Duration::new(u64::MAX - 1, 0);
 
 impl<NID> SavedVote<NID> {
     /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node cannot
@@ -99,6 +103,29 @@ impl<NID> SavedVote<NID> {
     /// Whether the store has [lost](Self::lost) its last vote.
     pub fn is_lost(&self) -> bool {
         self.promise_cap == LOST
+    }
+
+    /// The vote of a store that has lost writes which it had acknowledged. The engine saves it when a leader shows such a
+    /// loss, and a store returns it if it notices one itself. The node then takes no part in its cluster, also after a
+    /// restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
+    pub fn set_back(known: Vote<NID>) -> Self {
+        Self { vote: known, promise_cap: SET_BACK }
+    }
+
+    /// Whether the store was [set back](Self::set_back).
+    pub fn is_set_back(&self) -> bool {
+        self.promise_cap == SET_BACK
+    }
+
+    /// The vote that the engine saves when a leader has other entries in the place of committed ones. The replica then
+    /// takes no part in its group and keeps its log, also after a restart.
+    pub fn contradicted(known: Vote<NID>) -> Self {
+        Self { vote: known, promise_cap: CONTRADICTED }
+    }
+
+    /// Whether a leader has [contradicted](Self::contradicted) committed entries of this log.
+    pub fn is_contradicted(&self) -> bool {
+        self.promise_cap == CONTRADICTED
     }
 }
 

@@ -18,6 +18,9 @@ pub enum Misfit {
     LostVote,
     /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was replaced.
     OtherStore,
+    /// A leader has other entries in the place of those that this node knows to be committed. This node may be the one
+    /// with the true log: keep its directory.
+    Contradicted,
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
