@@ -22,8 +22,9 @@ impl ClusterVersion {
     /// Clients have sessions, in which a repeated write takes effect once.
     pub const SESSIONS: Self = Self(6);
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
+    /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
-    pub const MADE_UP: Self = Self(7);
+    pub const MADE_UP: Self = Self(1000);
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
