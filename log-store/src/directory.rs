@@ -5,47 +5,83 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, SegmentFile};
+use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
-use crate::system::{create_private_dir, drop_cached, forget_cached, private_file, read_at, sync_dir};
+use crate::system::{
+    copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner, private_file, read_at,
+    room, sync_dir,
+};
 
 const LOCK_FILE: &str = "lock";
 const EXTENSION: &str = "segment";
 
-/// A directory that this process alone uses.
+/// A directory that no other process changes.
 pub(crate) struct Directory {
     dir: PathBuf,
-    /// The system releases the lock when this is dropped, or the process ends.
-    _lock: File,
+    /// The system releases the lock when this is dropped, or the process ends. `None` if the directory is only read, and
+    /// has no such file.
+    lock: Option<File>,
+    is_read_only: bool,
+    copies_on_write: bool,
 }
 
 impl Directory {
     /// Opens `dir`, which is created if it is missing.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
-        let failed = |what: &str| {
-            let action = format!("{what} {}", dir.display());
-            move |e| OpenError::io(action, e)
-        };
         if !dir.exists() {
-            create_private_dir(dir).map_err(failed("creating"))?;
+            create_private_dir(dir).map_err(failed("creating", dir))?;
         }
-        let lock = private_file().create(true).truncate(false).open(dir.join(LOCK_FILE));
-        let lock = lock.map_err(failed("opening the lock of"))?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Self { dir: dir.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(OpenError::InUse { dir: dir.to_owned() }),
-            Err(TryLockError::Error(e)) => Err(failed("locking")(e)),
+        let path = dir.join(LOCK_FILE);
+        let lock = match private_file().open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                private_file().create(true).truncate(false).open(&path).inspect(|_| inherit_owner(&path))
+            }
+            opened => opened,
+        };
+        let lock = lock.map_err(failed("opening the lock of", dir))?;
+        check_lock(lock.try_lock(), dir)?;
+        let copies_on_write = copies_on_write(&lock);
+        Ok(Self { dir: dir.to_owned(), lock: Some(lock), is_read_only: false, copies_on_write })
+    }
+
+    /// Opens `dir` for reading. Others may read it at the same time.
+    pub(crate) fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
+        let lock = match File::open(dir.join(LOCK_FILE)) {
+            // A process that had the directory open would have created it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened.map_err(failed("opening the lock of", dir))?),
+        };
+        if let Some(lock) = &lock {
+            check_lock(lock.try_lock_shared(), dir)?;
         }
+        Ok(Self { dir: dir.to_owned(), lock, is_read_only: true, copies_on_write: false })
     }
 
     fn path(&self, id: u64) -> PathBuf {
-        self.dir.join(format!("{id:08}.{EXTENSION}"))
+        self.dir.join(match EVIDENCE.iter().position(|evidence| *evidence == id) {
+            Some(slot) => format!("evidence-{slot}"),
+            None => format!("{id:08}.{EXTENSION}"),
+        })
     }
+}
+
+fn failed(what: &str, dir: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    let action = format!("{what} {}", dir.display());
+    move |e| OpenError::io(action, e)
+}
+
+fn check_lock(attempt: Result<(), TryLockError>, dir: &Path) -> Result<(), OpenError> {
+    attempt.map_err(|error| match error {
+        TryLockError::WouldBlock => OpenError::InUse { dir: dir.to_owned() },
+        TryLockError::Error(e) => failed("locking", dir)(e),
+    })
 }
 
 impl Disk for Directory {
     fn list(&self) -> io::Result<Vec<u64>> {
-        sync_dir(&self.dir)?;
+        if !self.is_read_only {
+            sync_dir(&self.dir)?;
+        }
         let mut ids = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
@@ -53,20 +89,22 @@ impl Disk for Directory {
                 ids.extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()));
             }
         }
+        ids.retain(|id| !EVIDENCE.contains(id));
         ids.sort_unstable();
         Ok(ids)
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let file = private_file().open(&path)?;
-        forget_cached(&file, &path)?;
+        let file = private_file().write(!self.is_read_only).open(&path)?;
+        if self.is_read_only { drop_cached(&file) } else { forget_cached(&file, &path) }?;
         Ok(Arc::new(OpenFile { id, len: file.metadata()?.len(), file }))
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
         let mut file = private_file().create_new(true).open(&path)?;
+        inherit_owner(&path);
         let filled = fill(&mut file, bytes).and_then(|()| sync_dir(&self.dir));
         if let Err(error) = filled {
             // Free the space of the incomplete file. If this fails too, the next start removes it.
@@ -78,6 +116,10 @@ impl Disk for Directory {
 
     fn remove(&self, id: u64) -> io::Result<()> {
         fs::remove_file(self.path(id))
+    }
+
+    fn room_to_overwrite(&self) -> Option<u64> {
+        self.lock.as_ref().filter(|_| self.copies_on_write).and_then(room)
     }
 
     fn name(&self, id: u64) -> String {
@@ -130,6 +172,11 @@ impl SegmentFile for OpenFile {
             (bytes, at) = (&bytes[written..], at + written as u64);
         }
         Ok(())
+    }
+
+    fn begin_sync(&self) {
+        // If this fails, the sync does all the work.
+        let _ = drop_cached(&self.file);
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -3,9 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+/// The numbers of the two files of the [evidence](crate::evidence). All other files are for segments.
+pub(crate) const EVIDENCE: [u64; 2] = [u64::MAX - 1, u64::MAX];
+
 /// A directory of numbered files.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// The numbers of all files, in ascending order. No power failure removes one of them, or brings back another one that
+    /// The numbers of all files for segments, in ascending order. No power failure removes one of them, or brings back another one that
     /// was removed earlier.
     fn list(&self) -> io::Result<Vec<u64>>;
 
@@ -19,6 +22,11 @@ pub(crate) trait Disk: Send + Sync + 'static {
 
     /// Removes a file. A power failure may bring it back.
     fn remove(&self, id: u64) -> io::Result<()>;
+
+    /// The free bytes of a disk that needs new blocks for every write. `None` if it writes over a file's blocks in place.
+    fn room_to_overwrite(&self) -> Option<u64> {
+        None
+    }
 
     /// The name of a file, for messages.
     fn name(&self, id: u64) -> String;
@@ -37,6 +45,9 @@ pub(crate) trait SegmentFile: Send + Sync + 'static {
 
     /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync) returns.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+
+    /// Lets the device begin with the writes, and does not wait for it. The next [`sync`](Self::sync) reports a failure.
+    fn begin_sync(&self) {}
 
     /// Makes all writes durable.
     fn sync(&self) -> io::Result<()>;

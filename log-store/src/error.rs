@@ -1,9 +1,13 @@
-//! Why a log could not be opened, and the place of damage.
+//! Why a log could not be opened, read or written, and the place of damage.
 
+use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use openraft_adapters::StorageError;
 use openraft_adapters::codec::CodecError;
+
+use crate::system::{is_full, is_shortage};
 
 /// Data that is missing from a file, or damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +21,7 @@ pub struct Damage {
     pub what: String,
 }
 
-/// Why a directory could not be opened as a log store. Nothing in it was changed.
+/// Why a directory could not be opened as a log store. Nothing that the log holds was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -42,9 +46,7 @@ pub enum OpenError {
         source: std::io::Error,
     },
     /// The log does not hold what was written to it, and more than an unfinished write is missing.
-    #[error(
-        "{0}. Keep a copy for inspection, remove this node from the cluster, and add it again with an empty directory"
-    )]
+    #[error("{0}. Remove this node from the cluster, move its directory aside, and add the node again")]
     Damaged(#[from] Damage),
     /// Entries are whole, but this version does not understand them.
     #[error("{file} holds entries of group {group} at byte {at} that cannot be decoded: {source}")]
@@ -57,6 +59,15 @@ pub enum OpenError {
         group: u64,
         /// What the decoder says.
         source: CodecError,
+    },
+    /// The log has lost writes, so its evidence must stay.
+    #[error(
+        "the log in {} has lost writes, and an earlier release might not notice: remove this node from the cluster, move its directory aside, and add the node again",
+        dir.display()
+    )]
+    LostWrites {
+        /// The directory.
+        dir: PathBuf,
     },
     /// A newer version of this library wrote the log.
     #[error(
@@ -75,6 +86,45 @@ pub enum OpenError {
 impl OpenError {
     pub(crate) fn io(action: impl Into<String>, source: std::io::Error) -> Self {
         Self::Io { action: action.into(), source }
+    }
+}
+
+/// Why the writer cannot go on.
+#[derive(Debug, thiserror::Error)]
+#[error("{action}: {source}")]
+pub(crate) struct Halt {
+    action: String,
+    source: io::Error,
+    /// Room or a descriptor was short, and the same step may be tried again.
+    pub(crate) is_shortage: bool,
+}
+
+impl Halt {
+    /// A step other than a sync has failed.
+    pub(crate) fn of(action: impl Into<String>, source: io::Error) -> Self {
+        Self { action: action.into(), is_shortage: is_shortage(&source), source }
+    }
+
+    /// A sync has failed. It is never tried again, whatever the cause: the system may have dropped the writes, and would
+    /// report success the next time.
+    pub(crate) fn of_sync(file: &str, source: io::Error) -> Self {
+        Self { action: format!("writing to {file}"), source, is_shortage: false }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        is_full(&self.source)
+    }
+}
+
+impl From<Halt> for StorageError {
+    fn from(halt: Halt) -> Self {
+        Self::new(halt.action, &halt.source)
+    }
+}
+
+impl From<Halt> for OpenError {
+    fn from(halt: Halt) -> Self {
+        Self::io(halt.action, halt.source)
     }
 }
 

@@ -9,6 +9,7 @@ use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, SavedVoteOf, Storag
 use crate::damaged::Damaged;
 use crate::draft::{Draft, Small, encode_to};
 use crate::extents::{Extents, Written};
+use crate::mark::Mark;
 use crate::record::Kind;
 use crate::state::GroupState;
 use crate::{locked, outline};
@@ -46,8 +47,8 @@ pub(crate) enum Work<C: RaftTypeConfig> {
     Committed(LogIdOf<C>),
     /// Entries that the log has already, but whose stored copies are damaged.
     Repair(EntryRange<C>),
-    /// It does not matter any more that the store has lost votes.
-    ForgetLostVotes,
+    /// Replaces the mark of the whole store.
+    Mark(Mark),
     /// Removes everything, the vote included.
     Remove,
 }
@@ -71,7 +72,7 @@ impl<C: RaftTypeConfig> Work<C> {
             Work::Committed(committed) => {
                 small(Kind::Committed, committed.index, encode_to(Small::new(), committed))
             }
-            Work::ForgetLostVotes => small(Kind::Lost, 0, Small::new()),
+            Work::Mark(mark) => Some(mark.draft()),
             Work::Remove => small(Kind::Remove, 0, Small::new()),
             Work::Append(entries) | Work::Repair(entries) => {
                 let (kind, repeated) = match self {
@@ -111,6 +112,7 @@ impl<C: RaftTypeConfig> Group<C> {
     pub(crate) fn change_or_refuse(&self, work: &Work<C>) -> Result<bool, StorageError> {
         let mut refused = locked(&self.refused);
         match (work, &*refused) {
+            (Work::Mark(_), _) => return Ok(true),
             (Work::Remove, _) | (_, None) => {}
             (_, Some(cause)) => return Err(cause.clone()),
         }
@@ -129,7 +131,7 @@ impl<C: RaftTypeConfig> Group<C> {
             StorageError::message(format!("{what} in the log of group {}", self.id), reason)
         };
         match work {
-            Work::ForgetLostVotes => {}
+            Work::Mark(_) => {}
             Work::Vote(vote) => state.save_vote(*vote),
             Work::Committed(committed) => state.save_committed(*committed),
             Work::Append(entries) => {
@@ -144,11 +146,14 @@ impl<C: RaftTypeConfig> Group<C> {
             }
             Work::Purge(upto) => return Ok(state.purge(*upto)),
             Work::Repair(entries) => {
-                let other = entries.iter().map(|entry| entry.log_id);
-                if let Some(other) = other.into_iter().find(|id| state.log_id_at(id.index) != Some(*id)) {
+                // A purge may have overtaken the repair.
+                let first = state.bounds().0;
+                let mut kept = entries.iter().map(|entry| entry.log_id).filter(|id| id.index >= first);
+                if let Some(other) = kept.find(|id| state.log_id_at(id.index) != Some(*id)) {
                     let reason = format!("the log has {:?} instead of {other}", state.log_id_at(other.index));
                     return Err(refused(format!("repairing {entries:?}"), reason));
                 }
+                return Ok(entries.end_index() > Some(first));
             }
             Work::Remove => return Ok(!std::mem::take(&mut *state).is_new()),
         }
@@ -161,6 +166,14 @@ impl<C: RaftTypeConfig> Index<C> {
     pub(crate) fn append(&mut self, written: &Written<'_>) -> u64 {
         self.next = written.end;
         self.extents.append(written)
+    }
+
+    /// Shows readers entries that were written again. Returns how many points this added.
+    pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
+        self.damaged.remove(written.first..written.end);
+        let points = self.extents.moved(written);
+        self.extents.purge(self.purged.next_index());
+        points
     }
 
     /// Shows readers what `work` did, once its record was written. Returns how many points this added.
@@ -184,11 +197,8 @@ impl<C: RaftTypeConfig> Index<C> {
                 self.damaged = Damaged::default();
                 self.truncations += 1;
             }
-            Work::Repair(_) => {
-                self.damaged.remove(written.first..written.end);
-                return self.extents.moved(written);
-            }
-            Work::Vote(_) | Work::Committed(_) | Work::ForgetLostVotes => {}
+            Work::Repair(_) => return self.moved(written),
+            Work::Vote(_) | Work::Committed(_) | Work::Mark(_) => {}
         }
         0
     }

@@ -1,6 +1,6 @@
 //! The logs of all Raft groups of a node, in one stream of recycled segments.
 //!
-//! All groups share one write and one `fdatasync` for all writes that wait. `docs/log-store.md` describes the files, what a
+//! All writes that wait, of all groups, are written and synced together. `docs/log-store.md` describes the files, what a
 //! start does, and what happens when a disk fails.
 //!
 //! # Layout
@@ -12,11 +12,12 @@
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats what a start needs
 //!   of the others. `damaged`: which entries are known to be damaged.
+//! - `evidence`: the files that name the last round. `mark`: what a store remembers of writes that it has lost.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
-//!   `pace`: when the writer waits for a busy runtime.
+//!   `readiness`: what the writer needs before a round, and waits for. `pace`: when the writer waits for a busy runtime.
 //! - `rounds`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
@@ -30,14 +31,17 @@ mod disk;
 mod draft;
 mod entries;
 mod error;
+mod evidence;
 mod extents;
 mod group;
 mod journal;
 mod log;
+mod mark;
 mod outline;
 mod pace;
 mod packed;
 mod queue;
+mod readiness;
 mod record;
 mod recovery;
 mod rounds;

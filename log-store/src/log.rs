@@ -3,7 +3,6 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use openraft_adapters::engine::{LogIdOptionExt, SavedVote};
@@ -17,8 +16,9 @@ use crate::error::ReadFailure;
 use crate::extents::Location;
 use crate::group::{Group, Work};
 use crate::locked;
+use crate::mark::Mark;
 use crate::queue::Submission;
-use crate::store::Handle;
+use crate::store::{Handle, ReadOnly};
 use crate::system::blocking;
 
 /// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as long as
@@ -43,6 +43,16 @@ impl<C: RaftTypeConfig> GroupLog<C> {
     }
 
     pub(crate) fn submit(&self, work: Work<C>, flushed: Option<IoFlushed>) {
+        if let Some(ReadOnly { refusal, .. }) = &self.handle.read_only {
+            if let Some(flushed) = flushed {
+                flushed.done(Err(refusal.clone()));
+            }
+            return;
+        }
+        if let Work::Mark(Mark::SetBack) = work {
+            // The other groups must not wait for the disk to learn of it.
+            self.handle.shared.show_mark(Mark::SetBack);
+        }
         self.handle.shared.queue.submit(Submission { group: self.group.clone(), work, flushed });
     }
 }
@@ -53,8 +63,13 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         self.handle.shared.queue.shown(&self.group).await?;
         let state = locked(&self.group.state).to_log_state();
         let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
-        let vote =
-            if self.handle.shared.lost.load(Relaxed) { SavedVote::lost(state.vote.vote) } else { state.vote };
+        let vote = match self.handle.shared.mark() {
+            // This log may be the only true one, and that must not be hidden.
+            _ if state.vote.is_contradicted() => state.vote,
+            Mark::None => state.vote,
+            Mark::LostVotes => SavedVote::lost(state.vote.vote),
+            Mark::SetBack => SavedVote::set_back(state.vote.vote),
+        };
         Ok(LogState { vote, ..state })
     }
 
@@ -62,7 +77,12 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         Arc::new(Reader { handle: self.handle.clone(), group: self.group.clone() })
     }
 
-    fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
+    fn save_vote(&self, mut vote: SavedVoteOf<C>, flushed: IoFlushed) {
+        if vote.is_set_back() {
+            // The mark belongs to the store: it holds for all groups, and a recovery takes it from all.
+            self.submit(Work::Mark(Mark::SetBack), None);
+            vote = vote.vote.into();
+        }
         self.submit(Work::Vote(vote), Some(flushed));
     }
 
@@ -84,6 +104,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
 
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
         locked(&self.group.state).last_membership()
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.handle.shared.mark() == Mark::SetBack
     }
 
     fn damaged(&self) -> Vec<Range<u64>> {

@@ -44,9 +44,11 @@ pub(crate) enum Kind {
     Remove = 11,
     /// The last record of a round: all that a start needs of its other records, once more. `first` is the round's ordinal.
     Outline = 12,
-    /// If `count` is 1, the store has lost writes, perhaps votes too. Each later segment begins with this record, until one with
-    /// a `count` of 0 says that this does not matter any more.
-    Lost = 13,
+    /// A [`Mark`](crate::mark::Mark): with a `count` of 1, the store may have lost votes, and if `first` is 1 too, it was set
+    /// back. Each later segment begins with this record, until one with a `count` of 0 takes the mark away.
+    Mark = 13,
+    /// The only record in a file of the evidence: the round `count` of the segment `group` was synced.
+    Evidence = 14,
 }
 
 impl Kind {
@@ -54,7 +56,7 @@ impl Kind {
         use Kind::*;
         [
             Segment, Round, Group, Entries, Moved, Vote, Truncate, Purge, Committed, Index, Remove, Outline,
-            Lost,
+            Mark, Evidence,
         ]
         .into_iter()
         .find(|kind| *kind as u32 == number)

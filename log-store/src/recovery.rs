@@ -1,4 +1,5 @@
 //! A start: finds the newest segment, reads all that it knows of the groups, and carries out its writes again.
+//! Then it compares the end of the log with the evidence. It changes no file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,106 +9,191 @@ use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::codec::{EntryHead, decode_value, entry_heads};
 
-use crate::disk::{Disk, SegmentFile};
-use crate::error::OpenError;
+use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::error::{Damage, OpenError};
+use crate::evidence::{Evidence, Reach};
 use crate::extents::{Extents, StoredExtent, Written};
 use crate::group::{Group, Work};
 use crate::journal::{Active, Journal};
 use crate::locked;
+use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::rounds::{End, Found, Repeated, Rounds};
-use crate::segment::{FORMAT, Segment, Use};
+use crate::segment::{Segment, Use};
 use crate::spares::Spares;
 
 pub(crate) type Groups<C> = LiteMap<u64, Arc<Group<C>>>;
 pub(crate) type Tags = Box<dyn FnMut() -> io::Result<u32> + Send>;
 
-/// Opens the log in `disk`. `tags` draws random numbers.
+/// A log, as a start has found it.
+pub(crate) struct Opened<C: RaftTypeConfig> {
+    pub(crate) groups: Groups<C>,
+    pub(crate) journal: Journal,
+    pub(crate) damage: Vec<Damage>,
+}
+
+/// Opens the log in `disk`. `tag` draws random numbers.
 pub(crate) fn open<C: RaftTypeConfig>(
     disk: Arc<dyn Disk>,
+    demand_evidence: bool,
     tag: Tags,
-) -> Result<(Groups<C>, Journal), OpenError> {
+) -> Result<Opened<C>, OpenError> {
     let ids = disk.list().map_err(|e| OpenError::io("listing the log's files", e))?;
-    let spares = Spares::new(disk.clone(), ids.last().map_or(1, |last| last + 1));
-    let (mut used, mut unused, mut unfinished) = (Vec::new(), Vec::new(), Vec::new());
-    for id in ids {
-        let name = disk.name(id);
-        let file = disk.open(id).map_err(|e| OpenError::io(format!("opening {name}"), e))?;
-        match Segment::identify(&file, &name)? {
-            Use::Segment(segment) => used.push(Arc::new(segment)),
-            Use::None => unused.push(file),
-            Use::Unfinished => unfinished.push(id),
-        }
-    }
-    used.sort_by_key(|segment| segment.seed.number);
-    let next_number = used.last().map_or(1, |last| last.seed.number + 1);
-
-    let mut journal = Journal {
-        spares,
+    let journal = Journal {
+        spares: Spares::new(disk.clone(), ids.last().map_or(1, |last| last + 1)),
+        unused: Vec::new(),
+        unfit: Vec::new(),
         segments: BTreeMap::new(),
         active: None,
         newest: None,
-        next_number,
-        lost: false,
+        next_number: 1,
+        reach: Reach::default(),
+        evidence: Evidence::read(disk.clone())?,
+        mark: Mark::None,
+        has_new_mark: false,
         tag,
+        disk,
     };
-    let mut groups = Groups::new();
-    while let Some(newest) = used.pop() {
+    let mut log = Opened { groups: Groups::new(), journal, damage: Vec::new() };
+    let mut segments = log.identify(ids)?;
+    // A number is never used twice, even if its segment is lost.
+    let named = log.journal.evidence.reach().unwrap_or_default().segment;
+    log.journal.next_number = segments.last().map_or(0, |last| last.seed.number).max(named).saturating_add(1);
+    while let Some(newest) = segments.pop() {
+        if log.replay(&newest, &segments)? {
+            segments.push(newest);
+            break;
+        }
+        // A power failure came before the segment was begun, or its beginning is lost. The one before it is the newest.
+        if newest.is_sound() {
+            log.journal.unused.push(newest.file.clone());
+        } else {
+            log.journal.unfit.push(newest.file.id());
+        }
+    }
+    log.journal.segments = segments.into_iter().map(|segment| (segment.seed.number, segment)).collect();
+    log.compare_with_evidence(demand_evidence);
+    log.note_missing_entries();
+    if log.journal.has_new_mark {
+        // What is left behind the end of the log is not written over.
+        log.journal.active = None;
+    }
+    Ok(log)
+}
+
+impl<C: RaftTypeConfig> Opened<C> {
+    /// The segments in these files, from the oldest to the newest.
+    fn identify(&mut self, ids: Vec<u64>) -> Result<Vec<Arc<Segment>>, OpenError> {
+        let (journal, mut segments) = (&mut self.journal, Vec::new());
+        for id in ids {
+            let name = journal.disk.name(id);
+            let file = journal.disk.open(id).map_err(|e| OpenError::io(format!("opening {name}"), e))?;
+            match Segment::identify(&file, &name)? {
+                Use::Segment(segment) => segments.push(Arc::new(segment)),
+                Use::None => journal.unused.push(file),
+                Use::Unfinished => journal.unfit.push(id),
+                Use::Unknown => {
+                    let what = "the disk cannot read which segment the file holds".to_owned();
+                    let damage = Damage { file: name, at: 0, what };
+                    if journal.evidence.reach().is_none() {
+                        // Nothing tells whether it is the newest one.
+                        return Err(damage.into());
+                    }
+                    tracing::error!(%damage, "a file of the log is left as it is, and not used");
+                    self.damage.push(damage);
+                }
+            }
+        }
+        for damage in segments.iter().filter_map(|segment| segment.cut()) {
+            tracing::error!(%damage, "a file of the log has lost its end");
+            self.damage.push(damage);
+        }
+        segments.sort_by_key(|segment| segment.seed.number);
+        Ok(segments)
+    }
+
+    /// Carries out the rounds of `segment`. Returns whether it has any.
+    fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
         let mut replay =
-            Replay { segment: newest.clone(), older: &used, groups: Groups::new(), points: 0, lost: false };
-        let mut rounds = Rounds::new(&newest);
-        let mut is_whole = true;
+            Replay { segment: segment.clone(), older, groups: Groups::new(), points: 0, mark: Mark::None };
+        let mut rounds = Rounds::new(segment);
+        let (named, mut is_whole) = (self.journal.evidence.reach(), true);
         let end = loop {
             while rounds.next(|found| replay.record(found))? {}
-            let damage = match rounds.end()? {
+            let next = Reach { segment: segment.seed.number, round: rounds.ordinal + 1 };
+            let is_named = named.is_some_and(|named| named.segment == next.segment && named >= next);
+            let damage = match rounds.end(is_named)? {
                 End::Damaged(damage) => damage,
                 end => break end,
             };
+            is_whole = false;
             let Some(records) = rounds.outline()? else {
-                if rounds.ordinal == 0 {
-                    // Not even the groups are known.
-                    return Err(damage.into());
-                }
-                tracing::error!(%damage, "a part of the log is lost, perhaps with votes: remove this node from its cluster, and add it again with an empty directory");
-                (is_whole, replay.lost) = (false, true);
+                // Without its first round, the whole segment is lost.
+                self.mark(
+                    if is_named || rounds.ordinal == 0 { Mark::SetBack } else { Mark::LostVotes },
+                    damage,
+                );
                 break End::Torn;
             };
             tracing::error!(%damage, "a part of the log is damaged: votes and log ids are read from their second copy, and the entries have to come from other nodes");
-            is_whole = false;
+            self.damage.push(damage);
             records.iter().try_for_each(|record| replay.repeated(record))?;
         };
-        let (at, ordinal) = (rounds.at, rounds.ordinal);
-        if ordinal == 0 {
-            // A power failure came before the segment was begun. The one before it is the newest.
-            unused.push(newest.file.clone());
-            continue;
+        if rounds.ordinal == 0 {
+            return Ok(false);
         }
-        if end == End::Clean && is_whole {
-            let active = Active::resume(newest.clone(), at, ordinal, replay.points);
-            journal.active = Some(active.map_err(|e| OpenError::io(format!("reading {}", newest.name), e))?);
+        let journal = &mut self.journal;
+        if end == End::Clean && is_whole && segment.is_sound() {
+            let active = Active::resume(segment.clone(), rounds.at, rounds.ordinal, replay.points);
+            journal.active = Some(active.map_err(|e| OpenError::io(format!("reading {}", segment.name), e))?);
         }
-        (journal.newest, journal.lost) = (Some(newest.seed.number), replay.lost);
-        groups = replay.groups;
-        used.push(newest);
-        break;
+        journal.newest = Some(segment.seed.number);
+        journal.reach = Reach { segment: segment.seed.number, round: rounds.ordinal };
+        journal.mark = journal.mark.max(replay.mark);
+        self.groups = replay.groups;
+        Ok(true)
     }
-    let mut missing = Vec::new();
-    for group in groups.values() {
-        for part in locked(&group.index).extents.iter() {
-            if part.segment.file.len() == 0 {
-                missing.push((group.clone(), part.first..part.end, part.segment.name.clone()));
+
+    /// Notices whole segments that are lost. [`replay`](Self::replay) has noticed the lost end of one.
+    fn compare_with_evidence(&mut self, is_demanded: bool) {
+        let Journal { disk, evidence, reach, newest, .. } = &self.journal;
+        let (file, what) = match evidence.reach() {
+            Some(named) if named.segment > reach.segment => (
+                format!("the log's segment {}", named.segment),
+                format!("it had {} rounds, and none is left", named.round),
+            ),
+            None if is_demanded && newest.is_some() => (
+                disk.name(EVIDENCE[0]),
+                "neither this file nor its twin names the last round, so the log may have become shorter"
+                    .to_owned(),
+            ),
+            _ => return,
+        };
+        self.mark(Mark::SetBack, Damage { file, at: 0, what });
+    }
+
+    /// The start has found that writes are lost.
+    fn mark(&mut self, mark: Mark, damage: Damage) {
+        tracing::error!(%damage, "a part of the log is lost, perhaps with votes: remove this node from its cluster, move its directory aside, and add the node again");
+        self.damage.push(damage);
+        (self.journal.mark, self.journal.has_new_mark) = (self.journal.mark.max(mark), true);
+    }
+
+    /// Entries whose segment is gone are damaged.
+    fn note_missing_entries(&self) {
+        for group in self.groups.values() {
+            let index = &mut *locked(&group.index);
+            for part in index.extents.iter().filter(|part| part.segment.file.len() == 0) {
+                let (entries, file) = (part.first..part.end, &part.segment.name);
+                tracing::error!(
+                    group = group.id,
+                    ?entries,
+                    "entries of the log are missing: they were in {file}"
+                );
+                index.damaged.add(entries);
             }
         }
     }
-    for (group, entries, file) in missing {
-        tracing::error!(group = group.id, ?entries, "entries of the log are missing: they were in {file}");
-        locked(&group.index).damaged.add(entries);
-    }
-    journal.segments = used.into_iter().map(|segment| (segment.seed.number, segment)).collect();
-    journal.release();
-    unused.into_iter().for_each(|file| journal.spares.give(file));
-    unfinished.into_iter().for_each(|id| journal.spares.remove(id));
-    Ok((groups, journal))
 }
 
 /// Builds the groups from the records of a segment.
@@ -117,8 +203,7 @@ struct Replay<'a, C: RaftTypeConfig> {
     older: &'a [Arc<Segment>],
     groups: Groups<C>,
     points: u64,
-    /// Votes may be lost.
-    lost: bool,
+    mark: Mark,
 }
 
 impl<C: RaftTypeConfig> Replay<'_, C> {
@@ -130,9 +215,9 @@ impl<C: RaftTypeConfig> Replay<'_, C> {
         let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
         let written = Written { segment: &self.segment, at, first, end, bytes: (HEAD + body.len()) as u64 };
         let work = match head.kind {
-            Kind::Segment | Kind::Round | Kind::Index | Kind::Outline => return Ok(()),
-            Kind::Lost => {
-                self.lost = head.count == 1;
+            Kind::Segment | Kind::Round | Kind::Index | Kind::Outline | Kind::Evidence => return Ok(()),
+            Kind::Mark => {
+                self.mark = Mark::of(&head);
                 return Ok(());
             }
             Kind::Group => {
@@ -141,9 +226,7 @@ impl<C: RaftTypeConfig> Replay<'_, C> {
                 return Ok(());
             }
             Kind::Moved => {
-                let mut index = locked(&group.index);
-                self.points += index.extents.moved(&written);
-                index.damaged.remove(first..end);
+                self.points += locked(&group.index).moved(&written);
                 return Ok(());
             }
             Kind::Entries => {
@@ -240,5 +323,5 @@ fn missing(number: u64) -> Segment {
         }
     }
     let name = format!("the log's segment {number}, which no file holds,");
-    Segment { seed: Seed { number, tag: 0 }, format: FORMAT, file: Arc::new(NoFile), name }
+    Segment::new(Seed { number, tag: 0 }, Arc::new(NoFile), name)
 }

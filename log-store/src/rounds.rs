@@ -2,10 +2,12 @@
 //!
 //! A round is what was written and synced at once. The next one is written only after this, so a round vouches for all
 //! earlier ones of its segment. Behind the last whole round there is either nothing, or a round that a power failure or a
-//! kill interrupted, or a damaged one. Two rules tell the last two apart:
+//! kill interrupted, or a damaged one. Three rules tell the last two apart:
 //!
-//! - A later round was begun. Then this one was synced, and is damaged now.
-//! - All its sectors carry its stamp, and still its checksums are wrong. Then the device had written it whole.
+//! - The evidence names this round or a later one. Then it was synced, and is damaged now.
+//! - A later round was begun. That shows the same.
+//! - All its sectors carry its stamp, and still its checksums are wrong. Then the device had written it whole. A sector
+//!   that cannot be read may carry the stamp.
 //!
 //! Otherwise some of its sectors never reached the device. So it was not synced, and nobody was told that it is durable.
 
@@ -14,7 +16,7 @@ use openraft_adapters::codec::decode_value;
 use crate::error::{Damage, ReadFailure};
 use crate::outline::Item;
 use crate::record::{HEAD, Head, Kind, Seed};
-use crate::sectors::{self, PAYLOAD};
+use crate::sectors::{PAYLOAD, Stamp};
 use crate::segment::{OUTLINES, Segment, Window};
 
 /// What follows the last whole round.
@@ -106,21 +108,27 @@ impl<'a> Rounds<'a> {
         Ok(round.and_then(|(head, _)| usize::try_from(head.first).ok()))
     }
 
-    /// What follows the last whole round. To be called when [`next`](Self::next) has found no further one.
+    /// What follows the last whole round. To be called when [`next`](Self::next) has found no further one. `is_named` says
+    /// that the evidence names a later round of this segment.
     ///
     /// # Errors
     /// If the segment cannot be read.
-    pub(crate) fn end(&mut self) -> Result<End, ReadFailure> {
+    pub(crate) fn end(&mut self, is_named: bool) -> Result<End, ReadFailure> {
         let segment = self.window.segment;
         let next = self.ordinal + 1;
+        if is_named {
+            return Ok(End::Damaged(self.damaged("a round is damaged or missing, although it was synced")));
+        }
+        // `written` counts the first sectors that the next round has written, or may have.
         let (mut newest, mut written, mut gap) = (None, 0, false);
-        sectors::ordinals(&*segment.file, segment.seed.tag, self.at, segment.capacity(), |ordinal| {
-            newest = newest.max(ordinal);
-            gap |= ordinal != Some(next);
+        segment.stamps(self.at, |stamp| {
+            if let Stamp::Round(ordinal) = stamp {
+                newest = newest.max(Some(ordinal));
+            }
+            gap |= stamp != Stamp::Round(next) && stamp != Stamp::Unknown;
             written += u64::from(!gap);
-        })
-        .map_err(|e| segment.failed(e))?;
-        if newest.is_none_or(|newest| newest < next) {
+        })?;
+        if written == 0 && newest.is_none_or(|newest| newest < next) {
             return Ok(End::Clean);
         }
         if newest > Some(next) {
@@ -130,8 +138,9 @@ impl<'a> Rounds<'a> {
         // If the first record is not whole, at least its own sectors must be there for it to count as damaged.
         let len = self.round_len()?.unwrap_or(0) + HEAD;
         let sectors = (self.at + len as u64).div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
-        if written >= sectors {
-            let what = "the newest round is damaged: the device had written all of it";
+        // Without a gap, the round goes on in the part of the file that was cut off.
+        if written >= sectors || (!gap && segment.cut().is_some()) {
+            let what = "the newest round is damaged: nothing shows that the device had not written all of it";
             return Ok(End::Damaged(self.damaged(what)));
         }
         Ok(End::Torn)

@@ -11,6 +11,7 @@
 use std::io;
 
 use crate::disk::SegmentFile;
+use crate::system::is_unreadable;
 
 pub(crate) const SECTOR: usize = 512;
 const STAMP: usize = 8;
@@ -29,6 +30,11 @@ pub(crate) fn capacity(bytes: u64) -> u64 {
     (bytes / BLOCK as u64).saturating_sub(1) * (BLOCK / SECTOR * PAYLOAD) as u64
 }
 
+/// How much payload the whole sectors in the first `bytes` of a file hold.
+pub(crate) fn payload_within(bytes: u64) -> u64 {
+    bytes / SECTOR as u64 * PAYLOAD as u64
+}
+
 /// The length of a file that holds `payload` bytes.
 pub(crate) fn file_bytes(payload: u64) -> u64 {
     (payload.div_ceil((BLOCK / SECTOR * PAYLOAD) as u64) + 1) * BLOCK as u64
@@ -45,24 +51,62 @@ fn stamp(tag: u32, sector: u64, ordinal: u32) -> [u8; STAMP] {
     stamp
 }
 
-/// The round that wrote this sector last, or `None` if it was not written in this use of the file.
-fn ordinal(tag: u32, sector: u64, bytes: &[u8]) -> Option<u32> {
-    let found = &bytes[PAYLOAD..SECTOR];
-    let ordinal = u32::from_le_bytes([found[0], found[1], found[2], found[3]]);
-    (ordinal > 0 && *found == stamp(tag, sector, ordinal)).then_some(ordinal)
+/// What a sector says of the round that wrote it last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stamp {
+    Round(u32),
+    /// It was not written in this use of the file.
+    Unwritten,
+    /// It cannot be read, so any round may have written it.
+    Unknown,
 }
 
-/// The payload from `at` on, `len` bytes.
-pub(crate) fn read(file: &dyn SegmentFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
+fn stamp_of(tag: u32, sector: u64, bytes: &[u8]) -> Stamp {
+    let found = &bytes[PAYLOAD..SECTOR];
+    let ordinal = u32::from_le_bytes([found[0], found[1], found[2], found[3]]);
+    if ordinal > 0 && *found == stamp(tag, sector, ordinal) {
+        Stamp::Round(ordinal)
+    } else {
+        Stamp::Unwritten
+    }
+}
+
+/// Fills `bytes` from the place `at` on, with zeros for the blocks that cannot be read. Returns the numbers of these blocks.
+///
+/// # Errors
+/// If a read fails for another reason than damage.
+pub(crate) fn read_around(file: &dyn SegmentFile, bytes: &mut [u8], mut at: u64) -> io::Result<Vec<u64>> {
+    match file.read(bytes, at) {
+        Err(error) if is_unreadable(&error) => {}
+        read => return read.map(|()| Vec::new()),
+    }
+    let mut unreadable = Vec::new();
+    let (first, rest) = bytes.split_at_mut(bytes.len().min(BLOCK - (at % BLOCK as u64) as usize));
+    for part in [first].into_iter().chain(rest.chunks_mut(BLOCK)) {
+        match file.read(part, at) {
+            Err(error) if is_unreadable(&error) => {
+                part.fill(0);
+                unreadable.push(at / BLOCK as u64);
+            }
+            read => read?,
+        }
+        at += part.len() as u64;
+    }
+    Ok(unreadable)
+}
+
+/// The payload from `at` on, `len` bytes. `read` fills a buffer from a place in the file.
+pub(crate) fn payload(
+    at: u64,
+    len: usize,
+    read: impl FnOnce(&mut [u8], u64) -> io::Result<Vec<u64>>,
+) -> io::Result<Vec<u8>> {
     if len == 0 {
         return Ok(Vec::new());
     }
     let (from, to) = (place(at), place(at + len as u64 - 1) + 1);
-    if to > file.len() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
     let mut bytes = vec![0; (to - from) as usize];
-    file.read(&mut bytes, from)?;
+    read(&mut bytes, from)?;
     // Moves the payload of each sector to the end of the one before it.
     let mut end = (PAYLOAD - (at % PAYLOAD as u64) as usize).min(len);
     let mut next = end + STAMP;
@@ -75,13 +119,13 @@ pub(crate) fn read(file: &dyn SegmentFile, at: u64, len: usize) -> io::Result<Ve
     Ok(bytes)
 }
 
-/// Which rounds wrote the sectors from the payload byte `from` on to `to`, in order.
-pub(crate) fn ordinals(
-    file: &dyn SegmentFile,
+/// The stamps of the sectors from the payload byte `from` on to `to`, in order. `read` does what [`read_around`] does.
+pub(crate) fn stamps(
     tag: u32,
     from: u64,
     to: u64,
-    mut each: impl FnMut(Option<u32>),
+    read: impl Fn(&mut [u8], u64) -> io::Result<Vec<u64>>,
+    mut each: impl FnMut(Stamp),
 ) -> io::Result<()> {
     const AT_ONCE: u64 = 2048;
     let (mut sector, end) = (from / PAYLOAD as u64, to.div_ceil(PAYLOAD as u64));
@@ -89,9 +133,10 @@ pub(crate) fn ordinals(
     while sector < end {
         let count = AT_ONCE.min(end - sector);
         bytes.resize(count as usize * SECTOR, 0);
-        file.read(&mut bytes, sector * SECTOR as u64)?;
+        let unreadable = read(&mut bytes, sector * SECTOR as u64)?;
         for (bytes, sector) in bytes.chunks_exact(SECTOR).zip(sector..) {
-            each(ordinal(tag, sector, bytes));
+            let is_unreadable = unreadable.contains(&(sector / (BLOCK / SECTOR) as u64));
+            each(if is_unreadable { Stamp::Unknown } else { stamp_of(tag, sector, bytes) });
         }
         sector += count;
     }
@@ -152,7 +197,8 @@ impl Buffer {
         }
     }
 
-    /// Writes all that was put as the round `ordinal`. It is durable once the file was synced.
+    /// Writes all that was put as the round `ordinal`. It is durable once the file was synced. After an error, the
+    /// same call may be made again.
     pub(crate) fn write(&mut self, file: &dyn SegmentFile, ordinal: u32) -> io::Result<()> {
         let len = self.bytes.len();
         self.bytes.resize(len.next_multiple_of(BLOCK), 0);
@@ -160,7 +206,7 @@ impl Buffer {
             let end = ((sector + 1) * SECTOR as u64 - self.base) as usize;
             self.bytes[end - STAMP..end].copy_from_slice(&stamp(self.tag, sector, ordinal));
         }
-        file.write(&self.bytes, self.base)?;
+        file.write(&self.bytes, self.base).inspect_err(|_| self.bytes.truncate(len))?;
         // The last block is written again with the next round, if it has room left.
         let whole = len / BLOCK * BLOCK;
         self.bytes.copy_within(whole..len, 0);

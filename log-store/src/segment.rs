@@ -2,11 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::disk::SegmentFile;
 use crate::error::{Damage, OpenError, ReadFailure};
 use crate::record::{HEAD, Head, Kind, Seed};
-use crate::sectors::{self, BLOCK, SECTOR};
+use crate::sectors::{self, BLOCK, SECTOR, Stamp};
 
 /// The version of the format that this release writes, and the newest one that it reads.
 pub(crate) const FORMAT: u32 = 2;
@@ -20,6 +21,9 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn SegmentFile>,
     /// The file's name, for messages.
     pub(crate) name: String,
+    /// The length that the file had, if it is shorter now.
+    cut_from: Option<u64>,
+    has_unreadable_blocks: AtomicBool,
 }
 
 /// The first record of a segment in a file of `bytes`, at the position `at`.
@@ -35,39 +39,94 @@ pub(crate) enum Use {
     None,
     /// Its creation was interrupted, so it holds nothing.
     Unfinished,
+    /// No header is found, and a place of one cannot be read.
+    Unknown,
     Segment(Segment),
 }
 
+/// Whether a file of this length may have been made for a segment.
+fn is_whole(bytes: u64) -> bool {
+    bytes >= 2 * BLOCK as u64 && bytes.is_multiple_of(BLOCK as u64)
+}
+
 impl Segment {
+    /// A segment of the present format.
+    pub(crate) fn new(seed: Seed, file: Arc<dyn SegmentFile>, name: String) -> Self {
+        Self { seed, format: FORMAT, file, name, cut_from: None, has_unreadable_blocks: false.into() }
+    }
+
     /// What `file` is used for at present.
     ///
     /// # Errors
-    /// If it cannot be read, was written by a newer version, or has lost a part.
+    /// If a read fails for another reason than damage, or a newer version wrote it.
     pub(crate) fn identify(file: &Arc<dyn SegmentFile>, name: &str) -> Result<Use, OpenError> {
-        let whole = file.len() >= 2 * BLOCK as u64 && file.len().is_multiple_of(BLOCK as u64);
-        let mut newest: Option<Head> = None;
+        let whole = is_whole(file.len());
+        let (mut newest, mut unreadable) = (None::<Head>, false);
         for at in [0].into_iter().chain(whole.then(|| Self::copy_at(file.len()))) {
             let mut bytes = [0; HEAD];
             if at + HEAD as u64 > file.len() {
                 continue;
             }
-            file.read(&mut bytes, at).map_err(|e| OpenError::io(format!("reading {name}"), e))?;
+            let read = sectors::read_around(&**file, &mut bytes, at);
+            unreadable |= !read.map_err(|e| OpenError::io(format!("reading {name}"), e))?.is_empty();
             let found = Head::open(Seed::default(), at, &bytes).filter(|head| head.kind == Kind::Segment);
             // If one of the two was lost, an earlier use of the file may still have its own there.
             newest = newest.into_iter().chain(found).max_by_key(|head| head.group);
         }
-        let Some(head) = newest else { return Ok(if whole { Use::None } else { Use::Unfinished }) };
+        let head = match newest {
+            Some(head) => head,
+            None if unreadable => return Ok(Use::Unknown),
+            None if whole => return Ok(Use::None),
+            None => return Ok(Use::Unfinished),
+        };
         if head.count > FORMAT {
             return Err(OpenError::Newer { file: name.to_owned(), found: head.count, known: FORMAT });
         }
         let bytes = (head.first >> 32) * BLOCK as u64;
-        // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its end.
-        if bytes > file.len() || !whole {
-            let what = format!("the file ends there, and had {bytes} bytes");
-            return Err(Damage { file: name.to_owned(), at: file.len(), what }.into());
+        Ok(Use::Segment(Self {
+            format: head.count,
+            // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its end.
+            cut_from: (bytes > file.len()).then_some(bytes),
+            has_unreadable_blocks: unreadable.into(),
+            ..Self::new(Seed { number: head.group, tag: head.first as u32 }, file.clone(), name.to_owned())
+        }))
+    }
+
+    /// The damage, if the file has lost its end.
+    pub(crate) fn cut(&self) -> Option<Damage> {
+        let what = format!("the file ends there, and had {} bytes", self.cut_from?);
+        Some(Damage { file: self.name.clone(), at: self.file.len(), what })
+    }
+
+    /// Whether the file may be written to: it has its length, and no read has failed.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.cut_from.is_none() && is_whole(self.file.len()) && !self.has_unreadable_blocks.load(Relaxed)
+    }
+
+    /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other damaged ones.
+    fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<Vec<u64>> {
+        let unreadable = sectors::read_around(&*self.file, bytes, at)?;
+        if let Some(block) = unreadable.first()
+            && !self.has_unreadable_blocks.swap(true, Relaxed)
+        {
+            let at = block * BLOCK as u64;
+            tracing::error!(
+                file = self.name,
+                at,
+                "the disk cannot read a block of the log: what it held counts as damaged"
+            );
         }
-        let seed = Seed { number: head.group, tag: head.first as u32 };
-        Ok(Use::Segment(Self { seed, format: head.count, file: file.clone(), name: name.to_owned() }))
+        Ok(unreadable)
+    }
+
+    /// The stamps of all sectors from the payload byte `from` on. One that is unknown stands for all that were cut off.
+    pub(crate) fn stamps(&self, from: u64, mut each: impl FnMut(Stamp)) -> Result<(), ReadFailure> {
+        let read = |bytes: &mut [u8], at| self.read(bytes, at);
+        sectors::stamps(self.seed.tag, from, self.capacity(), read, &mut each).map_err(|e| self.failed(e))?;
+        if self.cut_from.is_some_and(|bytes| sectors::capacity(bytes) > self.capacity()) {
+            each(Stamp::Unknown);
+        }
+        Ok(())
     }
 
     /// Where the copy of the header lies in a file of `bytes`: in the last sector.
@@ -83,15 +142,17 @@ impl Segment {
         self.file.write(&block, self.file.len() - BLOCK as u64)
     }
 
+    /// How much payload the file holds.
     pub(crate) fn capacity(&self) -> u64 {
-        sectors::capacity(self.file.len())
+        let len = self.file.len();
+        sectors::capacity(self.cut_from.unwrap_or(len)).min(sectors::payload_within(len))
     }
 
     pub(crate) fn damaged(&self, at: u64, what: impl Into<String>) -> Damage {
         Damage { file: self.name.clone(), at: sectors::byte_in_file(at), what: what.into() }
     }
 
-    pub(crate) fn failed(&self, source: io::Error) -> ReadFailure {
+    fn failed(&self, source: io::Error) -> ReadFailure {
         ReadFailure::Io { file: self.name.clone(), source }
     }
 
@@ -131,8 +192,8 @@ impl<'a> Window<'a> {
         let held = self.start..self.start + self.bytes.len() as u64;
         if at < held.start || at + len as u64 > held.end {
             let wanted = (len.max(self.at_once) as u64).min(left) as usize;
-            self.bytes =
-                sectors::read(&*self.segment.file, at, wanted).map_err(|e| self.segment.failed(e))?;
+            let read = sectors::payload(at, wanted, |bytes, at| self.segment.read(bytes, at));
+            self.bytes = read.map_err(|e| self.segment.failed(e))?;
             self.start = at;
             self.at_once = (self.at_once * 2).clamp(SECTOR, AT_ONCE_MAX);
         }

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use crate::disk::{Disk, SegmentFile};
 use crate::locked;
-use crate::turnover::is_full;
+use crate::system::is_full;
 
 /// The most files that are kept for later. Others are removed.
 const KEPT_MAX: usize = 2;
@@ -105,11 +105,6 @@ impl Spares {
         let mut state = locked(&self.state.0);
         state.keep(file);
         self.remove_unwanted(state);
-    }
-
-    /// The name of a file, for messages.
-    pub(crate) fn name(&self, id: u64) -> String {
-        self.disk.name(id)
     }
 
     /// Removes a file. If this fails, the next start finds the file and uses it again.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -12,14 +12,16 @@ use openraft_adapters::{RaftTypeConfig, StorageError, flushed};
 use tokio::sync::Semaphore;
 
 use crate::directory::Directory;
-use crate::disk::Disk;
-use crate::error::OpenError;
+use crate::disk::{Disk, EVIDENCE};
+use crate::error::{Damage, OpenError};
 use crate::group::{Group, Work};
 use crate::log::GroupLog;
+use crate::mark::Mark;
 use crate::queue::Queue;
-use crate::recovery::{self, Groups, Tags};
+use crate::recovery::{self, Groups, Opened, Tags};
+use crate::system::sync_dir;
 use crate::writer::Writer;
-use crate::{locked, turnover};
+use crate::{evidence, locked, turnover};
 
 /// How many reads of entries are under way at the same time. After a start, thousands of groups read their logs, and each read takes a
 /// thread and memory.
@@ -37,11 +39,15 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// Whether a log that is missing is created. Default true.
     pub create_if_missing: bool,
+    /// Whether a log is [set back](LogStore::is_set_back) if the evidence of its end is missing. Default false, because release
+    /// 0.2.0 wrote none. Set it once [`LogStore::has_evidence`] was true for the directory: otherwise a log that loses its end
+    /// together with the evidence passes for a sound one.
+    pub demand_evidence: bool,
 }
 
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, create_if_missing: true }
+        Self { segment_bytes: 64 << 20, create_if_missing: true, demand_evidence: false }
     }
 }
 
@@ -49,7 +55,7 @@ impl Default for LogOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogMetrics {
-    /// Rounds of the writer. Each is one write and one sync.
+    /// Rounds of the writer. Each writes and syncs a segment once, and the evidence once.
     pub rounds: u64,
     /// Bytes of all records in these rounds.
     pub bytes: u64,
@@ -76,20 +82,42 @@ pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     /// Has a permit for each of [`READS_AT_ONCE`].
     pub(crate) reads: Semaphore,
     pub(crate) counters: Counters,
-    /// Votes may be lost.
-    pub(crate) lost: AtomicBool,
+    /// The store's [`Mark`], as a number.
+    mark: AtomicU8,
+    /// What the start has found.
+    damage: Vec<Damage>,
+}
+
+impl<C: RaftTypeConfig> SharedLogs<C> {
+    pub(crate) fn mark(&self) -> Mark {
+        [Mark::None, Mark::LostVotes, Mark::SetBack][usize::from(self.mark.load(Relaxed))]
+    }
+
+    pub(crate) fn show_mark(&self, mark: Mark) {
+        self.mark.store(mark as u8, Relaxed);
+    }
+}
+
+/// What a store that is only read has in the place of a writer.
+pub(crate) struct ReadOnly {
+    /// The error of every write.
+    pub(crate) refusal: StorageError,
+    /// Keeps the directory locked.
+    _disk: Arc<dyn Disk>,
 }
 
 /// Keeps the store open. When the last one is dropped, the writer carries out what waits, and ends.
 pub(crate) struct Handle<C: RaftTypeConfig> {
     pub(crate) shared: Arc<SharedLogs<C>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Option<JoinHandle<()>>,
+    pub(crate) read_only: Option<ReadOnly>,
+    has_evidence: bool,
 }
 
 impl<C: RaftTypeConfig> Drop for Handle<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
-        let thread = locked(&self.thread).take();
+        let thread = self.thread.take();
         // A completion, which runs on the writer's thread, may drop the last handle.
         if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
             // If the writer has panicked, it has reported that to its callers.
@@ -110,7 +138,8 @@ impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
-    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment.
+    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost writes opens too, and
+    /// [says so](Self::is_set_back). So does a log on a full disk.
     ///
     /// # Errors
     /// If the directory is in use, cannot be read, or does not hold what was written to it.
@@ -118,26 +147,60 @@ impl<C: RaftTypeConfig> LogStore<C> {
         if !options.create_if_missing && !dir.exists() {
             return Err(OpenError::Missing { dir: dir.to_owned() });
         }
-        let disk = Arc::new(Directory::open(dir)?);
-        let tag = || getrandom::u32().map_err(std::io::Error::other);
-        let (shared, mut writer) = prepare(disk, &options, Box::new(tag))?;
-        if writer.journal.newest.is_none() {
+        let mut writer = prepare(Arc::new(Directory::open(dir)?), &options, random_tags())?;
+        if writer.journal.is_empty() {
             if !options.create_if_missing {
                 return Err(OpenError::Missing { dir: dir.to_owned() });
             }
-            writer.create().map_err(|e| OpenError::io(format!("creating a log in {}", dir.display()), e))?;
+            // From now on, a directory without any segment is known to have lost its log.
+            writer.begin_segment()?;
         }
-        Self::start(shared, writer)
+        writer.store_findings()?;
+        Self::start(writer)
+    }
+
+    /// Opens the log in `dir` for reading. This changes, creates and removes nothing, so it works on a read-only file system.
+    /// The store shows what [`open`](Self::open) would find. Every write fails. Nobody can open the directory for writing until
+    /// the store is dropped.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), and if there is no log.
+    pub fn open_read_only(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
+        let Writer { shared, journal, .. } = look(dir, Directory::open_read_only, &options)?;
+        let refusal = StorageError::message(
+            format!("writing to the log in {}", dir.display()),
+            "it was opened for reading only",
+        );
+        let has_evidence = journal.evidence.reach().is_some();
+        let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
+        Ok(Self { handle: Arc::new(Handle { shared, thread: None, read_only, has_evidence }) })
+    }
+
+    /// Removes the evidence of the log's end from `dir`, which must not be open. The directory is then as release 0.2.0 writes
+    /// it. That is durable when this returns. Stop [demanding](LogOptions::demand_evidence) the evidence first.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
+    pub fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
+        let journal = look::<C>(dir, Directory::open, &LogOptions::default())?.journal;
+        if journal.mark != Mark::None {
+            return Err(OpenError::LostWrites { dir: dir.to_owned() });
+        }
+        let removed = EVIDENCE.into_iter().try_for_each(|id| evidence::remove(&*journal.disk, id));
+        removed
+            .and_then(|()| sync_dir(dir))
+            .map_err(|e| OpenError::io(format!("removing the evidence from {}", dir.display()), e))
     }
 
     /// Starts the threads.
-    pub(crate) fn start(shared: Arc<SharedLogs<C>>, mut writer: Writer<C>) -> Result<Self, OpenError> {
+    pub(crate) fn start(mut writer: Writer<C>) -> Result<Self, OpenError> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
-        writer.journal.spares.prepare(turnover::SEGMENT_BYTES_MIN);
+        writer.journal.prepare_spare(turnover::SEGMENT_BYTES_MIN);
+        let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
         let thread = std::thread::Builder::new().name("log-writer".to_owned()).spawn(move || writer.run());
-        let thread = Mutex::new(Some(thread.map_err(starting)?));
-        Ok(Self { handle: Arc::new(Handle { shared, thread }) })
+        let thread = Some(thread.map_err(starting)?);
+        Ok(Self { handle: Arc::new(Handle { shared, thread, read_only: None, has_evidence }) })
     }
 
     /// The log of a group. A group that was never written to is empty. Only one [`RaftLogStorage`] of a group may write.
@@ -160,18 +223,49 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Whether a part of the log is lost that may have held votes. The logs then return their votes as
-    /// [lost](openraft_adapters::engine::SavedVote::lost), and their nodes take no part in their clusters.
+    /// [lost](openraft_adapters::engine::SavedVote::lost), and their nodes take no part in their clusters. Also true while the
+    /// store is [set back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {
-        self.handle.shared.lost.load(Relaxed)
+        self.handle.shared.mark() != Mark::None
     }
 
-    /// From now on, it does not matter that votes were lost: the directory belongs to a new cluster, in which this node has not
-    /// voted yet. Completes when this is durable.
+    /// Whether the store has lost writes that it had acknowledged: a start has found the log shorter than it was, a group has
+    /// saved a vote that is [set back](openraft_adapters::engine::SavedVote::set_back), or somebody has
+    /// [said so](Self::mark_set_back). All logs then return their votes as set back, also after a restart, and no file is
+    /// removed or used again. Only a vote that is [contradicted](openraft_adapters::engine::SavedVote::contradicted) is
+    /// returned as it is.
+    pub fn is_set_back(&self) -> bool {
+        self.handle.shared.mark() == Mark::SetBack
+    }
+
+    /// Marks the store as [set back](Self::is_set_back), because something that belongs to it has lost writes. Completes when
+    /// this is durable.
+    ///
+    /// # Errors
+    /// If it could not be written.
+    pub async fn mark_set_back(&self) -> Result<(), StorageError> {
+        flushed(|io| self.log(0).submit(Work::Mark(Mark::SetBack), Some(io))).await
+    }
+
+    /// From now on, it does not matter that votes were lost, or that the store was set back: the directory belongs to a new
+    /// cluster, in which this node has not voted yet. Completes when this is durable.
     ///
     /// # Errors
     /// If it could not be written.
     pub async fn forget_lost_votes(&self) -> Result<(), StorageError> {
-        flushed(|io| self.log(0).submit(Work::ForgetLostVotes, Some(io))).await
+        flushed(|io| self.log(0).submit(Work::Mark(Mark::None), Some(io))).await
+    }
+
+    /// The damage that was found when the store was opened. That reads the newest segment and the headers of the others:
+    /// damaged entries in those are found when they are read.
+    pub fn damage(&self) -> &[Damage] {
+        &self.handle.shared.damage
+    }
+
+    /// Whether the directory had durable evidence of the log's end once it was open. [`open`](Self::open) writes it, so this is
+    /// false only for a directory without any that is on a full disk, or is only read.
+    pub fn has_evidence(&self) -> bool {
+        self.handle.has_evidence
     }
 
     /// The groups that were written to, in ascending order.
@@ -224,22 +318,39 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 }
 
-/// Opens the log, without a thread.
-#[allow(clippy::type_complexity)]
+fn random_tags() -> Tags {
+    Box::new(|| getrandom::u32().map_err(std::io::Error::other))
+}
+
+/// Reads the log in `dir`, which must have one.
+fn look<C: RaftTypeConfig>(
+    dir: &Path,
+    open: fn(&Path) -> Result<Directory, OpenError>,
+    options: &LogOptions,
+) -> Result<Writer<C>, OpenError> {
+    let missing = || OpenError::Missing { dir: dir.to_owned() };
+    if !dir.exists() {
+        return Err(missing());
+    }
+    let writer = prepare(Arc::new(open(dir)?), options, random_tags())?;
+    if writer.journal.is_empty() { Err(missing()) } else { Ok(writer) }
+}
+
+/// Reads the log. This starts no thread, and changes no file.
 pub(crate) fn prepare<C: RaftTypeConfig>(
     disk: Arc<dyn Disk>,
     options: &LogOptions,
     tag: Tags,
-) -> Result<(Arc<SharedLogs<C>>, Writer<C>), OpenError> {
-    let (groups, journal) = recovery::open(disk, tag)?;
+) -> Result<Writer<C>, OpenError> {
+    let Opened { groups, journal, damage } = recovery::open(disk, options.demand_evidence, tag)?;
     let shared = Arc::new(SharedLogs {
         queue: Queue::new(),
         groups: Mutex::new(groups),
         reads: Semaphore::new(READS_AT_ONCE),
         counters: Counters::default(),
-        lost: journal.lost.into(),
+        mark: AtomicU8::new(journal.mark as u8),
+        damage,
     });
     let sizes = turnover::SEGMENT_BYTES_MIN..=options.segment_bytes.max(turnover::SEGMENT_BYTES_MIN);
-    let writer = Writer { shared: shared.clone(), journal, sizes, moved: Vec::new() };
-    Ok((shared, writer))
+    Ok(Writer { shared, journal, sizes, moved: Vec::new(), waits: false })
 }

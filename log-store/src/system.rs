@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft_adapters::StorageError;
+#[cfg(unix)]
+use rustix::io::Errno;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -74,12 +76,14 @@ pub fn read_at(file: &File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()>
     Ok(())
 }
 
-/// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual mode. A
-/// directory that exists stays as it is.
+/// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual mode. All that is
+/// created [inherits its owner](inherit_owner). A directory that exists stays as it is.
 ///
 /// # Errors
 /// If the system cannot create or sync it.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     if let Some(parent) = dir.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -88,10 +92,97 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.create(dir)?;
-    match dir.canonicalize()?.parent() {
-        Some(parent) => sync_dir(parent),
-        None => Ok(()),
+    missing.iter().rev().for_each(|created| inherit_owner(created));
+    // An earlier call may have been interrupted before the sync, so the name of `dir` is synced in any case.
+    sync_name(dir)?;
+    missing.iter().skip(1).try_for_each(|parent| sync_name(parent))
+}
+
+/// Makes the name of the directory `dir` durable.
+fn sync_name(dir: &Path) -> io::Result<()> {
+    let dir = dir.canonicalize()?;
+    let Some(parent) = dir.parent() else { return Ok(()) };
+    match sync_dir(parent) {
+        // A user may be allowed to create a directory, and not to list its parent.
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Ok(rustix::fs::syncfs(File::open(&dir)?)?)
+        }
+        Err(error) => Err(io::Error::new(error.kind(), format!("syncing {}: {error}", parent.display()))),
+        Ok(()) => Ok(()),
     }
+}
+
+/// Gives a file or directory that root has just created to the owner of the directory in which it is. Otherwise a node could not
+/// start after an operator has run a tool as root. Does nothing for other users.
+#[cfg_attr(not(unix), allow(unused_variables))]
+pub fn inherit_owner(path: &Path) {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt, lchown};
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let (Ok(created), Ok(dir)) = (fs::symlink_metadata(path), fs::metadata(dir)) else { return };
+        if created.uid() == 0
+            && dir.uid() != 0
+            && let Err(error) = lchown(path, Some(dir.uid()), Some(dir.gid()))
+        {
+            tracing::warn!(path = %path.display(), %error, "this belongs to root, and cannot be given to the owner of its directory");
+        }
+    }
+}
+
+/// Whether an error says that the disk, or the share of it that this user may fill, has no room or no inode left.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether an error says that room, inodes or file descriptors have run out. That may pass.
+#[must_use]
+pub fn is_shortage(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) {
+        return true;
+    }
+    is_full(error)
+}
+
+/// Whether the error of a read says that the data is damaged: the device cannot read it, or the file system has found a wrong
+/// checksum.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    return match Errno::from_io_error(error) {
+        // Linux has these for errors of the medium, of a device's integrity data, and of a file system's records.
+        #[cfg(target_os = "linux")]
+        Some(Errno::NODATA | Errno::ILSEQ | Errno::UCLEAN) => true,
+        errno => matches!(errno, Some(Errno::IO | Errno::BADMSG)),
+    };
+    // `ERROR_CRC`.
+    #[cfg(not(unix))]
+    return error.raw_os_error() == Some(23);
+}
+
+/// Whether the file system of `file` needs new blocks for every write, also over data that exists. XFS needs them only for files
+/// that were cloned, and says so before it takes the write.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub(crate) fn copies_on_write(file: &File) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        const BTRFS: u32 = 0x9123_683E;
+        const ZFS: u32 = 0x2FC1_2FC1;
+        const BCACHEFS: u32 = 0xCA45_1A4E;
+        rustix::fs::fstatfs(file).is_ok_and(|found| matches!(found.f_type as u32, BTRFS | ZFS | BCACHEFS))
+    }
+    #[cfg(not(target_os = "linux"))]
+    false
+}
+
+/// How many more bytes this user may write to the file system of `file`, if the system tells.
+#[cfg_attr(not(unix), allow(unused_variables))]
+pub(crate) fn room(file: &File) -> Option<u64> {
+    #[cfg(unix)]
+    return rustix::fs::fstatvfs(file).ok().map(|found| found.f_bavail.saturating_mul(found.f_frsize));
+    #[cfg(not(unix))]
+    return None;
 }
 
 /// Does `work`, which may block, without waiting for it: on tokio's blocking threads, or on this thread if there is no tokio
@@ -131,9 +222,13 @@ pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
     drop_cached(file)
 }
 
-/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this.
+/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this. Linux also begins to
+/// write the changed ones.
+///
+/// # Errors
+/// If the file is a pipe, or the like.
 #[allow(unused_variables)]
-pub(crate) fn drop_cached(file: &File) -> io::Result<()> {
+pub fn drop_cached(file: &File) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
     Ok(())

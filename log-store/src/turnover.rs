@@ -7,26 +7,24 @@
 //! take less than a [`SPARSE`]th of their own, and if the log takes much more room than its live entries.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
+use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::codec::encode_value;
-use openraft_adapters::{RaftTypeConfig, StorageError};
 
-use crate::disk::SegmentFile;
-use crate::draft::{Draft, Small, encode_to};
+use crate::draft::{Draft, encode_to};
 use crate::entries;
-use crate::error::ReadFailure;
+use crate::error::{Halt, ReadFailure};
 use crate::extents::Extent;
 use crate::group::Group;
 use crate::locked;
+use crate::mark::Mark;
 use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
 use crate::sectors;
 use crate::segment::Segment;
-use crate::writer::{Moved, Writer, failed};
+use crate::writer::{Moved, Writer};
 
 /// The smallest segment.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -37,15 +35,13 @@ const SPARSE: u64 = 16;
 const ROOM: u64 = 4;
 /// About how many bytes are copied as one record.
 const MOVED_BYTES: usize = 256 << 10;
-/// How often a writer that found the disk full tries again.
-const FULL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Entries of a group that are to be written to the next segment.
 type Copied<C> = (Arc<Group<C>>, Draft<Vec<u8>>);
 
 impl<C: RaftTypeConfig> Writer<C> {
     /// Begins a segment that has room for records of `len` bytes. They are written together with its first records.
-    pub(crate) fn next_segment(&mut self, len: usize) -> Result<(), StorageError> {
+    pub(crate) fn next_segment(&mut self, len: usize) -> Result<(), Halt> {
         self.store_points()?;
         self.journal.release();
         let groups: Vec<_> = {
@@ -71,12 +67,15 @@ impl<C: RaftTypeConfig> Writer<C> {
         let moved_len: usize = moved.iter().map(|(_, draft)| draft.len()).sum();
         let items = ITEM * moved.len();
         let payload = 2 * (known_len + moved_len + items + len + 4 * HEAD) as u64;
-        let file = self.file_with_room(sectors::file_bytes(payload), usual)?;
-        let lost = self.journal.lost;
-        let active = self.journal.begin(file);
-        let active = active.map_err(|e| StorageError::new("making the next segment of the log", &e))?;
-        if lost {
-            active.put::<&[u8]>(&Draft::repeated(Kind::Lost, 0, 0, 1, Small::new()));
+        let file = self.patiently(|writer| {
+            let file = writer.journal.spares.take(sectors::file_bytes(payload), usual);
+            file.map_err(|e| Halt::of("making the next file of the log", e))
+        })?;
+        let mark = self.journal.mark;
+        let active =
+            self.journal.begin(file).map_err(|e| Halt::of("making the next segment of the log", e))?;
+        if mark != Mark::None {
+            active.put(&mark.draft());
         }
         for draft in &known {
             active.put(draft);
@@ -86,42 +85,12 @@ impl<C: RaftTypeConfig> Writer<C> {
             self.moved.push(Moved { group, at, first: draft.first, end, bytes: draft.len() as u64 });
         }
         self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
-        self.journal.spares.prepare(usual);
+        self.journal.prepare_spare(usual);
         Ok(())
     }
 
-    /// A file for the next segment. While the disk is full, this waits: nothing is lost yet, and the writes are not
-    /// acknowledged.
-    fn file_with_room(&self, bytes: u64, usual: u64) -> Result<Arc<dyn SegmentFile>, StorageError> {
-        let mut waits = false;
-        loop {
-            match self.journal.spares.take(bytes, usual) {
-                Err(error) if is_full(&error) && self.shared.queue.pause(FULL_PAUSE) => {
-                    if !std::mem::replace(&mut waits, true) {
-                        tracing::error!(%error, "the disk is full: the log waits for room, and acknowledges nothing");
-                    }
-                }
-                result => {
-                    if waits && result.is_ok() {
-                        tracing::info!("the disk has room again, and the log continues");
-                    }
-                    return result.map_err(|e| StorageError::new("making the next file of the log", &e));
-                }
-            }
-        }
-    }
-
-    /// Begins the first segment of a new log, so that a directory without any is known to have lost its log.
-    pub(crate) fn create(&mut self) -> io::Result<()> {
-        let file = self.journal.spares.take(*self.sizes.start(), *self.sizes.start())?;
-        let active = self.journal.begin(file)?;
-        active.begin_round();
-        active.write()?;
-        self.journal.sync()
-    }
-
     /// Writes the points of the active segment to its end, and forgets them.
-    fn store_points(&mut self) -> Result<(), StorageError> {
+    fn store_points(&mut self) -> Result<(), Halt> {
         let Some(active) = &mut self.journal.active else { return Ok(()) };
         let segment = active.segment.clone();
         let mut stored = Vec::new();
@@ -134,8 +103,8 @@ impl<C: RaftTypeConfig> Writer<C> {
                 }
             }
         }
-        if active.write().map_err(|e| failed(&segment.name, &e))? > 0 {
-            self.journal.sync().map_err(|e| failed(&segment.name, &e))?;
+        if self.write()? > 0 {
+            self.sync()?;
         }
         for (group, first, at) in stored {
             locked(&group.index).extents.stored(first, at);
@@ -152,7 +121,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         new_bytes: u64,
     ) -> Vec<Copied<C>> {
         let room: u64 = self.journal.segments.values().map(|segment| segment.file.len()).sum();
-        if room <= ROOM * (total + new_bytes) {
+        // With a mark, no segment is used again.
+        if room <= ROOM * (total + new_bytes) || self.journal.mark != Mark::None {
             return Vec::new();
         }
         let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
@@ -192,11 +162,6 @@ fn copy<C: RaftTypeConfig>(group: &Group<C>, part: &Extent) -> Result<Vec<Draft<
         copied.push(Draft::plain(Kind::Moved, group.id, first, count, body));
     }
     Ok(copied)
-}
-
-/// Whether an error says that the disk, or the share of it that this user may fill, has no room left.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// All that a start must know of a group, unless nothing was ever written to it.

@@ -1,5 +1,5 @@
 //! Power failures at random moments of random histories. Whatever subset of the unsynced writes survives, a start finds all
-//! that was acknowledged, and of the round that was under way either everything or nothing.
+//! that was acknowledged, and of the round that was under way either everything or nothing. No cut marks the store.
 //!
 //! The usual tests make a few hundred cuts. This makes 10,000:
 //!
@@ -15,9 +15,10 @@ use rand::{Rng, SeedableRng};
 
 use super::disk::MemoryDisk;
 use super::model::{Model, T, entries, vote};
-use super::{group, start};
+use super::{group, start, start_demanding};
 use crate::group::Work;
 use crate::locked;
+use crate::mark::Mark;
 use crate::writer::Writer;
 
 /// The dimensions of a history.
@@ -50,6 +51,7 @@ struct Seen {
     lost: u64,
     segments: u64,
     moved: u64,
+    cut_starts: u64,
 }
 
 /// One write to the log that `model` describes.
@@ -108,7 +110,14 @@ fn history(shape: &Shape, seed: u64, disk: &MemoryDisk, seen: &mut Seen) -> Resu
     let mut models = vec![Model::default(); shape.groups.clone().count()];
     for cut in 0..CUTS_EACH {
         disk.power_for(random.random_range(0..200));
-        let mut writer = start(disk, random.random())?;
+        let mut writer = match start_demanding(disk, random.random()) {
+            Ok(writer) => writer,
+            Err(_) if disk.is_off() => {
+                disk.restart();
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
         writer.sizes = shape.segment_bytes.clone();
         let after = loop {
             let (round, after) = random_round(shape, &mut random, &models);
@@ -123,7 +132,16 @@ fn history(shape: &Shape, seed: u64, disk: &MemoryDisk, seen: &mut Seen) -> Resu
         seen.moved += writer.shared.counters.moved_bytes.load(std::sync::atomic::Ordering::Relaxed);
         drop(writer);
         disk.restart();
-        let writer = start(disk, random.random())?;
+        if random.random_bool(0.3) {
+            // The power fails again, while the start brings the evidence up to date.
+            disk.power_for(random.random_range(0..4));
+            seen.cut_starts += u64::from(start_demanding(disk, random.random()).is_err());
+            disk.restart();
+        }
+        let writer = start_demanding(disk, random.random())?;
+        if writer.shared.mark() != Mark::None {
+            return Err(format!("cut {cut} has marked a sound store"));
+        }
         let found = found(shape, &writer);
         if found == after {
             seen.kept += 1;
@@ -150,6 +168,7 @@ fn a_power_failure_loses_nothing_acknowledged() {
     }
     println!("{seen:?}");
     assert!(seen.kept > 0 && seen.lost > 0 && seen.segments > 10 && seen.moved > 0, "{seen:?}");
+    assert!(seen.cut_starts > 0, "{seen:?}");
 }
 
 #[test]
@@ -170,7 +189,9 @@ fn a_second_power_failure_after_a_torn_end_loses_nothing_either() {
         let written = writer.round(&[(group(&writer, 1), vote(8))]).is_ok();
         drop(writer);
         disk.restart();
-        let term = Model::of(&group(&start(&disk, 3).unwrap(), 1)).term;
+        let writer = start_demanding(&disk, 3).unwrap();
+        assert_eq!(writer.shared.mark(), Mark::None, "seed {seed}");
+        let term = Model::of(&group(&writer, 1)).term;
         assert!(term == 8 || (term == 7 && !written), "seed {seed}: term {term}");
     }
     assert!(torn > 50, "{torn}");

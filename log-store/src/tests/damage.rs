@@ -1,7 +1,6 @@
 //! Damaged files: what a changed bit or a lost sector costs, and the repair of entries.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use openraft_adapters::engine::{LogId, Vote};
 use openraft_adapters::{Entry, EntryPayload, EntryRange, RaftLogStorage, ReadError, flushed};
@@ -13,13 +12,14 @@ use super::model::{Model, T, entries, proposal, vote};
 use super::{open, start};
 use crate::group::{Group, Work};
 use crate::locked;
+use crate::mark::Mark;
 use crate::record::HEAD;
 use crate::sectors::{BLOCK, SECTOR};
 use crate::writer::Writer;
 
 /// Writes a log of one group that ends in the middle of a segment. Returns what it holds, and the numbers of the files of
 /// the newest segment and of an older one.
-fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
+pub(super) fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
     let mut writer = start(disk, 1).unwrap();
     let mut model = Model::default();
     let mut write = |writer: &mut Writer<T>, work| {
@@ -39,12 +39,12 @@ fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
     (model, *files.last().unwrap(), files[0])
 }
 
-fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
+pub(super) fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
     locked(&writer.shared.groups).entry(7).or_insert_with(|| Group::new(7)).clone()
 }
 
 /// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns these.
-fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
+pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
     let state = locked(&group.state).to_log_state().unwrap();
     let last = model.entries.last().map(|(log_id, _)| *log_id).or(model.purged);
     let (found, known) =
@@ -94,7 +94,7 @@ fn a_lost_sector_costs_only_entries_if_the_outline_of_its_round_is_elsewhere() {
         copy.change(newest, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
         let writer = start(&copy, 2).unwrap();
         damaged_entries(&the_group(&writer), &model).unwrap();
-        assert!(!writer.shared.lost.load(Relaxed));
+        assert_eq!(writer.shared.mark(), Mark::None);
     }
 }
 
@@ -107,11 +107,13 @@ fn a_store_that_may_have_lost_votes_says_so_at_every_start() {
     }
     let file = writer.journal.segments.values().next().unwrap().file.id();
     drop(writer);
+    // With evidence, the store would know more: that it was set back.
+    let disk = disk.without_evidence();
     disk.change(file, |bytes| bytes[5 * SECTOR..][..SECTOR].fill(0));
     let mut next = 0;
     for tag in 2..5 {
         let mut writer = start(&disk, tag).unwrap();
-        assert!(writer.shared.lost.load(Relaxed));
+        assert_eq!(writer.shared.mark(), Mark::LostVotes);
         let term = Model::of(&the_group(&writer)).term;
         assert!((5..40).contains(&term), "what is known is of before the damage: {term}");
         let number = writer.journal.next_number;
@@ -121,8 +123,8 @@ fn a_store_that_may_have_lost_votes_says_so_at_every_start() {
         }
     }
     let mut writer = start(&disk, 5).unwrap();
-    super::write(&mut writer, 7, Work::ForgetLostVotes);
-    assert!(!start(&disk, 6).unwrap().shared.lost.load(Relaxed), "unless it does not matter any more");
+    super::write(&mut writer, 7, Work::Mark(Mark::None));
+    assert_eq!(start(&disk, 6).unwrap().shared.mark(), Mark::None, "unless it does not matter any more");
 }
 
 #[test]
@@ -166,11 +168,12 @@ fn repaired_entries_are_read_again_also_after_a_start() {
                 let byte = random.random_range(0..len);
                 disk.change(file, |bytes| bytes[byte] ^= 1);
             }
-            let Ok(mut writer) = start(&disk, random.random()) else {
+            let mut writer = start(&disk, random.random()).unwrap();
+            if writer.shared.mark() != Mark::None {
                 // A round and its outline were hit.
                 refused += 1;
                 break;
-            };
+            }
             let group = the_group(&writer);
             for index in damaged_entries(&group, &model).unwrap() {
                 let (log_id, data) = &model.entries[(index - model.first()) as usize];
@@ -208,6 +211,34 @@ fn a_file_that_has_lost_its_end_is_reported() {
         let error = start(&copy, 2).err().unwrap();
         assert!(error.contains(&format!("file {newest} is damaged at byte {len}")), "{error}");
     }
+}
+
+#[test]
+fn without_evidence_the_stamps_tell_damage_from_a_torn_end() {
+    let disk = MemoryDisk::new(1);
+    let (model, newest, _) = written(&disk);
+    for byte in (0..BLOCK).step_by(7) {
+        let copy = disk.without_evidence();
+        copy.change(newest, |bytes| bytes[byte] ^= 1);
+        let lost = damaged_entries(&the_group(&start(&copy, 2).unwrap()), &model);
+        assert!(lost.as_ref().is_ok_and(|lost| lost.len() <= 3), "byte {byte}: {lost:?}");
+    }
+}
+
+#[test]
+fn a_repair_that_a_purge_has_overtaken_stores_what_is_left_of_it() {
+    let disk = MemoryDisk::new(8);
+    let (mut model, _, _) = written(&disk);
+    let mut writer = start(&disk, 2).unwrap();
+    let (purged, partly_purged) = (model.copy(0, 2), model.copy(1, 4));
+    for work in [Work::Purge(model.entries[2].0), Work::Repair(purged), Work::Repair(partly_purged)] {
+        model.change(&work);
+        let refused = writer.round(&[(the_group(&writer), work)]).unwrap();
+        assert!(refused.is_empty(), "{refused:?}");
+    }
+    assert_eq!(Model::of(&the_group(&writer)), model);
+    drop(writer);
+    assert_eq!(Model::of(&the_group(&start(&disk, 3).unwrap())), model);
 }
 
 #[test]

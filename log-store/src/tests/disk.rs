@@ -3,17 +3,31 @@
 //! After a power failure, any subset of the unsynced writes is there, cut into units of 512 or 4096 bytes, and any subset of
 //! the files that were created or removed since the directory was last synced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use rustix::io::Errno;
 
-use crate::disk::{Disk, SegmentFile};
+use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::locked;
+use crate::sectors::BLOCK;
 
 pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Call {
+    Create,
+    /// To a segment, or to the evidence.
+    Write {
+        evidence: bool,
+    },
+    Sync {
+        evidence: bool,
+    },
+}
 
 struct DiskState {
     files: BTreeMap<u64, Content>,
@@ -23,8 +37,10 @@ struct DiskState {
     random: SmallRng,
     /// How many more operations succeed.
     power: u64,
-    /// How many creations fail for want of room.
-    full: u64,
+    /// How many more of these calls fail, and why.
+    failing: BTreeMap<Call, (u64, Errno)>,
+    /// What the disk says of its room, if it copies on write.
+    room: Option<u64>,
     /// Whether a sync does what it says.
     syncs: bool,
     /// What happens while the next read is under way.
@@ -39,6 +55,8 @@ struct Content {
     bytes: Vec<u8>,
     /// Unsynced writes in order.
     pending: Vec<(usize, Vec<u8>)>,
+    /// The blocks that cannot be read.
+    unreadable: BTreeSet<usize>,
 }
 
 impl Content {
@@ -73,6 +91,16 @@ impl DiskState {
         Ok(())
     }
 
+    fn fail_if_planned(&mut self, call: Call) -> io::Result<()> {
+        match self.failing.get_mut(&call) {
+            Some((left @ 1.., errno)) => {
+                *left -= 1;
+                Err((*errno).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn file(&mut self, id: u64) -> io::Result<&mut Content> {
         self.files.get_mut(&id).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
@@ -87,7 +115,8 @@ impl MemoryDisk {
             removed: Vec::new(),
             random,
             power: u64::MAX,
-            full: 0,
+            failing: BTreeMap::new(),
+            room: None,
             syncs: true,
             meanwhile: None,
         };
@@ -131,7 +160,7 @@ impl MemoryDisk {
         }
         for (id, content) in std::mem::take(&mut state.removed) {
             if state.random.random_bool(0.5) {
-                state.files.insert(id, content);
+                state.files.entry(id).or_insert(content);
             }
         }
         for content in state.files.values_mut() {
@@ -158,7 +187,41 @@ impl MemoryDisk {
 
     /// Lets this number of file creations fail because the disk is full.
     pub(crate) fn full_for(&self, creations: u64) {
-        locked(&self.0).full = creations;
+        self.fail(Call::Create, creations, Errno::NOSPC);
+    }
+
+    /// Lets the next `times` of these calls fail.
+    pub(crate) fn fail(&self, call: Call, times: u64, errno: Errno) {
+        locked(&self.0).failing.insert(call, (times, errno));
+    }
+
+    /// From now on, the disk copies on write, and has this room.
+    pub(crate) fn set_room(&self, bytes: u64) {
+        locked(&self.0).room = Some(bytes);
+    }
+
+    /// From now on, every read that touches this block of the file fails.
+    pub(crate) fn spoil(&self, id: u64, block: usize) {
+        locked(&self.0).file(id).unwrap().unreadable.insert(block);
+    }
+
+    /// Removes a file for good.
+    pub(crate) fn lose(&self, id: u64) {
+        locked(&self.0).files.remove(&id).unwrap();
+    }
+
+    /// The same content, as release 0.2.0 would have left it.
+    pub(crate) fn without_evidence(&self) -> Self {
+        let copy = self.copy();
+        EVIDENCE.into_iter().for_each(|id| copy.lose(id));
+        copy
+    }
+
+    /// What the files for segments hold.
+    pub(crate) fn segment_files(&self) -> BTreeMap<u64, Vec<u8>> {
+        let state = locked(&self.0);
+        let files = state.files.iter().filter(|(id, _)| !EVIDENCE.contains(id));
+        files.map(|(id, content)| (*id, content.bytes.clone())).collect()
     }
 
     /// Calls `action` once, before the next read of a file.
@@ -179,7 +242,7 @@ impl Disk for MemoryDisk {
             state.created.clear();
             state.removed.clear();
         }
-        Ok(state.files.keys().copied().collect())
+        Ok(state.files.keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -195,15 +258,12 @@ impl Disk for MemoryDisk {
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let mut state = locked(&self.0);
         state.step()?;
-        if let Some(left) = state.full.checked_sub(1) {
-            state.full = left;
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        state.fail_if_planned(Call::Create)?;
         state.created.push(id);
         // The power may fail while the file is filled.
         let filled = if state.power < 2 { state.random.random_range(0..=bytes) } else { bytes };
         let zeros = vec![0; filled as usize];
-        state.files.insert(id, Content { durable: zeros.clone(), bytes: zeros, pending: Vec::new() });
+        state.files.insert(id, Content { durable: zeros.clone(), bytes: zeros, ..Content::default() });
         state.step()?;
         state.step()?;
         state.created.clear();
@@ -217,6 +277,10 @@ impl Disk for MemoryDisk {
         let content = state.files.remove(&id).ok_or(io::ErrorKind::NotFound)?;
         state.removed.push((id, content));
         Ok(())
+    }
+
+    fn room_to_overwrite(&self) -> Option<u64> {
+        locked(&self.0).room
     }
 
     fn name(&self, id: u64) -> String {
@@ -245,7 +309,13 @@ impl SegmentFile for MemoryFile {
             action();
         }
         let mut state = locked(&self.disk);
-        let content = &state.file(self.id)?.bytes;
+        let Content { bytes: content, unreadable, .. } = state.file(self.id)?;
+        let blocks = at as usize / BLOCK..(at as usize + bytes.len()).div_ceil(BLOCK);
+        if unreadable.range(blocks).next().is_some() {
+            // What a failed read leaves in the buffer is not defined.
+            bytes.fill(0xA5);
+            return Err(Errno::IO.into());
+        }
         bytes.copy_from_slice(
             content.get(at as usize..at as usize + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?,
         );
@@ -254,6 +324,11 @@ impl SegmentFile for MemoryFile {
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         let mut state = locked(&self.disk);
+        if let Err(error) = state.fail_if_planned(Call::Write { evidence: EVIDENCE.contains(&self.id) }) {
+            // The system takes the blocks for which it has room.
+            state.file(self.id)?.write(at as usize, &bytes[..bytes.len() / 2 / BLOCK * BLOCK]);
+            return Err(error);
+        }
         let power = state.step();
         // The power may also fail during the write. Which parts survive is decided later.
         state.file(self.id)?.write(at as usize, bytes);
@@ -263,6 +338,7 @@ impl SegmentFile for MemoryFile {
     fn sync(&self) -> io::Result<()> {
         let mut state = locked(&self.disk);
         state.step()?;
+        state.fail_if_planned(Call::Sync { evidence: EVIDENCE.contains(&self.id) })?;
         if state.syncs {
             state.file(self.id)?.sync();
         }

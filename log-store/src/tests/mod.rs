@@ -6,6 +6,9 @@ mod disk;
 mod model;
 mod reuse;
 mod sharing;
+mod shortage;
+mod shorter;
+mod unreadable;
 
 use std::sync::Arc;
 
@@ -19,20 +22,28 @@ use crate::{LogOptions, LogStore};
 
 /// Opens the log with the store's threads.
 fn open(disk: &MemoryDisk) -> LogStore<T> {
-    let writer = start(disk, 1).unwrap();
-    LogStore::start(writer.shared.clone(), writer).unwrap()
+    LogStore::start(start(disk, 1).unwrap()).unwrap()
 }
 
 /// Opens the log with segments so small that they are often full.
 fn start(disk: &MemoryDisk, tag: u32) -> Result<Writer<T>, String> {
-    let mut tag = tag;
+    start_with(disk, tag, &LogOptions::default())
+}
+
+/// The same for a directory that is known to have evidence.
+fn start_demanding(disk: &MemoryDisk, tag: u32) -> Result<Writer<T>, String> {
+    start_with(disk, tag, &LogOptions { demand_evidence: true, ..LogOptions::default() })
+}
+
+fn start_with(disk: &MemoryDisk, mut tag: u32, options: &LogOptions) -> Result<Writer<T>, String> {
     let tags = move || {
         tag = tag.wrapping_mul(0x9E37_79B1).wrapping_add(0x7F4A_7C15);
         Ok(tag)
     };
-    let (_, mut writer) = crate::store::prepare::<T>(disk.again(), &LogOptions::default(), Box::new(tags))
-        .map_err(|e| e.to_string())?;
+    let mut writer =
+        crate::store::prepare::<T>(disk.again(), options, Box::new(tags)).map_err(|e| e.to_string())?;
     writer.sizes = 16 << 10..=64 << 10;
+    writer.store_findings().map_err(|e| e.to_string())?;
     Ok(writer)
 }
 

@@ -34,7 +34,7 @@ impl Model {
             Work::Vote(vote) => self.term = vote.vote.term,
             Work::Committed(committed) => self.committed = Some(*committed),
             Work::Append(entries) => self.entries.extend(entries.iter().map(content)),
-            Work::Repair(_) | Work::ForgetLostVotes => {}
+            Work::Repair(_) | Work::Mark(_) => {}
             Work::Remove => *self = Self::default(),
             Work::Truncate(since) => self.entries.retain(|(log_id, _)| log_id.index < *since),
             Work::Purge(upto) => {

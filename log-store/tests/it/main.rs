@@ -8,6 +8,7 @@ use openraft_adapters::{RaftLogStorage, StorageError, declare_raft_types};
 use openraft_log_store::{LogOptions, LogStore};
 
 mod conformance;
+mod directory;
 mod groups;
 
 declare_raft_types!(T: D = bytes::Bytes);

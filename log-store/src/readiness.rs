@@ -1,0 +1,112 @@
+//! What the writer needs before a round: room, evidence that names the last round, and a segment. It waits for what is short.
+//!
+//! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
+
+use std::io;
+use std::time::Duration;
+
+use openraft_adapters::RaftTypeConfig;
+
+use crate::error::Halt;
+use crate::writer::Writer;
+
+/// How often the writer tries again while something is short.
+const PAUSE: Duration = Duration::from_millis(500);
+/// What a file system that copies on write must have free besides the round: for the evidence, and for its own records.
+const ROOM_MARGIN: u64 = 1 << 20;
+
+impl<C: RaftTypeConfig> Writer<C> {
+    /// Makes all ready for a round with records of `len` bytes.
+    pub(crate) fn make_ready(&mut self, len: usize) -> Result<(), Halt> {
+        self.patiently(|writer| writer.check_room(len))?;
+        self.patiently(Self::catch_up)?;
+        if !self.journal.active.as_ref().is_some_and(|active| active.has_room(len)) {
+            self.next_segment(len)?;
+            // A new file may have taken the room.
+            self.patiently(|writer| writer.check_room(len))?;
+        }
+        Ok(())
+    }
+
+    /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If something is
+    /// short, the first round does this instead, so that the store opens on a full disk. From now on, the writer waits.
+    pub(crate) fn store_findings(&mut self) -> Result<(), Halt> {
+        self.journal.release();
+        let stored = if self.journal.has_new_mark { self.begin_segment() } else { self.catch_up() };
+        self.waits = true;
+        match stored {
+            Err(halt) if halt.is_shortage => {
+                tracing::warn!(cause = %halt, "the log opens, but cannot be written to yet");
+                if self.journal.has_new_mark {
+                    // Its first round may be half written.
+                    self.journal.active = None;
+                }
+                Ok(())
+            }
+            stored => stored,
+        }
+    }
+
+    /// Begins a segment, and makes it durable.
+    pub(crate) fn begin_segment(&mut self) -> Result<(), Halt> {
+        self.make_ready(0)?;
+        if let Some(active) = &mut self.journal.active {
+            active.begin_round();
+        }
+        self.write()?;
+        self.sync()
+    }
+
+    /// Lets the evidence name the last round, which a start may have found before it was named. Others rely on this round from
+    /// now on.
+    fn catch_up(&mut self) -> Result<(), Halt> {
+        // Until a new mark is durable, the evidence is what shows the loss to the next start.
+        if self.journal.has_new_mark || self.journal.evidence.names(self.journal.reach) {
+            return Ok(());
+        }
+        self.check_room(0)?;
+        self.journal.evidence.settle(self.journal.reach)
+    }
+
+    /// A file system that copies on write may find out only in the sync that it has no room. That would end the store.
+    fn check_room(&self, len: usize) -> Result<(), Halt> {
+        let needed = len as u64 + ROOM_MARGIN;
+        match self.journal.disk.room_to_overwrite() {
+            Some(room) if room < needed => {
+                let reason = format!("the disk has {room} bytes free, and needs {needed} for the next write");
+                Err(Halt::of("writing to the log", io::Error::new(io::ErrorKind::StorageFull, reason)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Repeats `attempt` while it fails for a shortage, until the store is closed.
+    pub(crate) fn patiently<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        let mut has_waited = false;
+        loop {
+            match attempt(self) {
+                Err(halt) if halt.is_shortage && self.waits && self.shared.queue.pause(PAUSE) => {
+                    if std::mem::replace(&mut has_waited, true) {
+                        continue;
+                    }
+                    if halt.is_full() {
+                        tracing::error!(cause = %halt, "the disk is full: the log waits for room, and acknowledges nothing");
+                    } else {
+                        tracing::error!(cause = %halt, "too many files are open: the log waits for a descriptor, and acknowledges nothing");
+                    }
+                }
+                result => {
+                    if has_waited && result.is_ok() {
+                        tracing::info!(
+                            "the disk has room again, or a descriptor is free, and the log continues"
+                        );
+                    }
+                    return result;
+                }
+            }
+        }
+    }
+}
