@@ -204,12 +204,21 @@ fn an_entry_of_another_leader_repairs_nothing() {
 #[test]
 fn a_file_that_has_lost_its_end_is_reported() {
     let disk = MemoryDisk::new(6);
-    let (_, newest, _) = written(&disk);
-    for len in [HEAD, SECTOR, 3 * BLOCK, 3 * BLOCK + 1] {
-        let copy = disk.copy();
-        copy.set_len(newest, len);
-        let error = start(&copy, 2).err().unwrap();
-        assert!(error.contains(&format!("file {newest} is damaged at byte {len}")), "{error}");
+    let (model, newest, _) = written(&disk);
+    for disk in [disk.copy(), disk.without_evidence()] {
+        for len in [HEAD, SECTOR, 3 * BLOCK, 3 * BLOCK + 1] {
+            let copy = disk.copy();
+            copy.set_len(newest, len);
+            let store = open(&copy);
+            let said = store.damage()[0].to_string();
+            assert!(said.contains(&format!("file {newest} is damaged at byte {len}")), "{said}");
+            // The longer ones end behind the last round.
+            assert_eq!(store.is_set_back(), len <= SECTOR, "{len} bytes");
+            if !store.is_set_back() {
+                drop(store);
+                assert_eq!(Model::of(&the_group(&start(&copy, 2).unwrap())), model);
+            }
+        }
     }
 }
 
