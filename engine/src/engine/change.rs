@@ -11,9 +11,9 @@ use super::Engine;
 use super::state::{CatchUpRound, Follower, Leader, Leaving, Readers, Role};
 use super::watchdog::StepDown;
 use crate::{
-    ChangePrecondition, ChangeRefused, ClusterVersion, Command, LogId, LogIdOptionExt, Member, Membership,
-    MembershipChange, Node, NodeId, OwnPayload, Replica, ReplicationTarget, Reply, TimeoutNowRequest,
-    Timestamp,
+    ChangePrecondition, ChangeRefused, ClusterVersion, Command, InvalidChange, LogId, LogIdOptionExt, Member,
+    Membership, MembershipChange, Node, NodeId, OwnPayload, Replica, ReplicationTarget, Reply,
+    TimeoutNowRequest, Timestamp,
 };
 
 /// The membership with which a change begins; `None` if there is nothing to change; or why there is no change.
@@ -23,7 +23,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Changes the membership, if all preconditions are met. Answers [`Reply::Membership`] when the uniform membership
     /// at the end of the change is committed, or at once if the change is refused. If the membership in force is
     /// already as requested, nothing is written. Then the answer comes when a quorum has confirmed that this node still
-    /// leads: another node may have become leader and changed the membership, and this node may not know it.
+    /// leads: another node may have become leader and changed the membership, and this node may not know it. The refusal
+    /// [`InvalidChange::UnknownNode`] waits for the same reason.
     ///
     /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life. The change
     /// begins when a majority of each voter set that will be in force has answered. If that takes longer than the
@@ -118,13 +119,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Appends the membership with which the change of `token` begins, or answers why there is no change. If there is
-    /// nothing to change, the answer waits until a quorum has confirmed that this node leads.
+    /// nothing to change, or the change names an unknown node, the answer waits until a quorum has confirmed that this node leads.
     pub(super) fn begin_or_refuse(&mut self, now: Timestamp, token: u64, planned: Planned<NID, N>) {
         let membership = match planned {
             Ok(Some(membership)) => membership,
             Ok(None) => {
                 let stated = self.membership().log_id.expect("a leader's membership is stated by an entry");
                 return self.wait_for_quorum(now, Readers::Unchanged(token, stated));
+            }
+            Err(ChangeRefused::Invalid(InvalidChange::UnknownNode { id })) => {
+                return self.wait_for_quorum(now, Readers::UnknownNode(token, id));
             }
             Err(refused) => return self.respond(token, Reply::Membership(Err(refused))),
         };

@@ -4,8 +4,8 @@
 use super::Engine;
 use super::state::{ConfirmedRead, Readers, Role, WaitingRead};
 use crate::{
-    ChangeRefused, Command, LogId, LogIdOptionExt, Node, NodeId, ReadIndexReply, ReadIndexRequest,
-    ReadRefused, Reply, Timestamp, quorum,
+    ChangeRefused, Command, InvalidChange, LogId, LogIdOptionExt, Node, NodeId, ReadIndexReply,
+    ReadIndexRequest, ReadRefused, Reply, Timestamp, quorum,
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
@@ -101,7 +101,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 }
             }
             Readers::Peer(token) => self.answer_peer(token, Err(refused)),
-            Readers::Unchanged(token, _) => {
+            Readers::Unchanged(token, _) | Readers::UnknownNode(token, _) => {
                 let leader = self.leader();
                 self.respond(token, Reply::Membership(Err(ChangeRefused::NotLeader { leader })));
             }
@@ -135,6 +135,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 Readers::Here(tokens) => self.wait_for_apply(ConfirmedRead { log_id, tokens }),
                 Readers::Peer(token) => self.answer_peer(token, Ok(log_id)),
                 Readers::Unchanged(token, stated) => self.respond(token, Reply::Membership(Ok(stated))),
+                Readers::UnknownNode(token, id) => {
+                    let unknown = ChangeRefused::Invalid(InvalidChange::UnknownNode { id });
+                    self.respond(token, Reply::Membership(Err(unknown)));
+                }
             }
         }
         self.release_reads();
@@ -167,7 +171,7 @@ impl<NID> Readers<NID> {
     fn count(&self) -> usize {
         match self {
             Readers::Here(tokens) => tokens.len(),
-            Readers::Peer(_) | Readers::Unchanged(..) => 1,
+            Readers::Peer(_) | Readers::Unchanged(..) | Readers::UnknownNode(..) => 1,
         }
     }
 }

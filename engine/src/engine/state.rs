@@ -39,7 +39,7 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) role: Role<NID, N>,
     /// A member has told this node that it was removed. This node does not campaign until a leader sends it a message.
     pub(crate) removed: bool,
-    /// This log lacks committed entries that this store had acknowledged, or has others in their place: see `Misfit`.
+    /// This store is not what the cluster counts on, so the node takes no part: see `Misfit`.
     pub(crate) set_back: bool,
     /// Whether any membership that this node has known since its start names it, with its store.
     pub(crate) was_member: bool,
@@ -203,6 +203,9 @@ pub(crate) enum Readers<NID> {
     /// A caller whose membership change would change nothing, by its token, and the entry that states the membership.
     /// Its answer is a linearizable read of the membership.
     Unchanged(u64, LogId<NID>),
+    /// A caller whose membership change names a node that is no member, by its token, and that node. Its answer is a
+    /// linearizable read too: the caller may conclude that the node was removed.
+    UnknownNode(u64, NID),
 }
 
 /// Reads that this node can serve when `log_id`, which is committed, is applied.

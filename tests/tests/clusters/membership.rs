@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use openraft_adapters::Env;
 use openraft_adapters::memory::{Fate, MessageKind, Transit};
 use openraft_core::{ChangeMembershipError, Config, Raft, ServerState, WriteError};
 use openraft_engine::{
-    BasicNode, ChangePrecondition, ChangeRefused, MembershipChange, NewNode, Replica, StoreId,
+    BasicNode, ChangePrecondition, ChangeRefused, InvalidChange, MembershipChange, NewNode, Replica, StoreId,
 };
 use openraft_tests::cluster::{Cluster, Names, replica};
 
@@ -267,4 +268,27 @@ async fn a_change_that_reached_nobody_is_rolled_back_where_it_was_begun() {
     cluster.router.heal();
     cluster.applied(old, last).await;
     assert_eq!(members(cluster.raft(old)), "{1,2,3}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_leader_does_not_say_that_a_node_is_unknown() {
+    let mut cluster = Cluster::start(3, Config { rest_ms: Some(240_000), ..Config::default() }).await;
+    let old = cluster.leader().await;
+    let others = cluster.others(old);
+    let unknown =
+        ChangeMembershipError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { id: 4 }));
+    let removal = || MembershipChange::RemoveNodes([4].into());
+    assert_eq!(cluster.raft(old).change_membership(removal()).await, Err(unknown));
+
+    // At rest, the leader does not notice that it is cut off.
+    Env::tokio().sleep(Duration::from_secs(20)).await;
+    cluster.router.isolate(old);
+    for id in &others {
+        cluster.raft(*id).trigger().doubt_leader().await.unwrap();
+    }
+    let new = cluster.leader_among(&others).await;
+    cluster.start_empty(replica(4)).await;
+    cluster.raft(new).add_learner(4, replica(4).store_id, BasicNode::new("node 4"), false).await.unwrap();
+    let answer = cluster.raft(old).change_membership(removal()).await;
+    assert!(matches!(answer, Err(ChangeMembershipError::NotLeader(_))), "{answer:?}");
 }
