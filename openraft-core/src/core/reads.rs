@@ -139,8 +139,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let Some(Asked { leader, tokens, .. }) = reads.asked.take_if(|asked| asked.number == number) else {
             return;
         };
+        // Another group with the same number may have a replica on that node.
+        let members = &self.engine.membership().membership;
         let failure = match answer {
-            Ok(reply) if reply.from.node_id != leader => {
+            Ok(reply) if reply.from.node_id != leader || !members.knows(&reply.from) => {
                 let reason = format!("{} answered instead", reply.from);
                 let error = NetworkError::unreachable_because(leader, reason);
                 ReadFailure::Unanswered { leader, error }
