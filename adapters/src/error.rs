@@ -41,6 +41,11 @@ pub enum Fatal {
     /// It was shut down, or its last handle was dropped.
     #[error("the node was shut down")]
     Stopped,
+    /// The cluster has removed this node so that it joins with a new store. The next start moves the old files aside.
+    #[error(
+        "the node has stopped because it is being replaced: start it again, and it moves its files aside and joins with a new store"
+    )]
+    Replaced,
 }
 
 /// Without the name of its Rust type, which says nothing to an operator.

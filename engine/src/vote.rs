@@ -118,7 +118,8 @@ impl<NID> SavedVote<NID> {
     }
 
     /// The vote that the engine saves when a leader has other entries in the place of committed ones. The replica then
-    /// takes no part in its group and keeps its log, also after a restart.
+    /// takes no part in its group and keeps its log, also after a restart: see
+    /// [`Misfit::Contradicted`](crate::Misfit::Contradicted).
     pub fn contradicted(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: CONTRADICTED }
     }

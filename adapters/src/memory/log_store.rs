@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
@@ -62,6 +63,8 @@ struct SharedDisk<C: RaftTypeConfig> {
     disk: Mutex<Disk<C>>,
     /// Notified when a held disk gets a write.
     submitted: Notify,
+    /// Whether the node has lost acknowledged writes, in any of its groups.
+    set_back: Arc<AtomicBool>,
 }
 
 impl<C: RaftTypeConfig> SharedDisk<C> {
@@ -160,18 +163,23 @@ impl<C: RaftTypeConfig> Held<C> {
 impl<C: RaftTypeConfig> MemDisk<C> {
     /// An empty disk on which every write is durable at once.
     pub fn new() -> Self {
-        Self::with(None)
+        Self::with(None, Arc::default())
+    }
+
+    /// An empty disk for another group of the same node. If one of them is [set back](MemDisk::set_back), all are.
+    pub fn another_group(&self) -> Self {
+        Self::with(None, self.shared.set_back.clone())
     }
 
     /// An empty disk on which writes wait for [`flush`](MemDisk::flush).
     pub fn held() -> Self {
-        Self::with(Some(Held { durable: Log::default(), unflushed: VecDeque::new() }))
+        Self::with(Some(Held { durable: Log::default(), unflushed: VecDeque::new() }), Arc::default())
     }
 
-    fn with(held: Option<Held<C>>) -> Self {
+    fn with(held: Option<Held<C>>, set_back: Arc<AtomicBool>) -> Self {
         let (log, damage) = (Log::default(), Damage::default());
         let disk = Disk { life: 0, log, hint: None, held, failed: None, unreadable: None, damage };
-        Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new() }) }
+        Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), set_back }) }
     }
 
     /// Opens the store. Writes that are not flushed yet are lost. A store that was opened before fails from now on, as
@@ -291,6 +299,11 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.shared.lock().damage.vote = true;
     }
 
+    /// Marks the disk as one that has lost acknowledged writes: see [`RaftLogStorage::is_set_back`].
+    pub fn set_back(&self) {
+        self.shared.set_back.store(true, Ordering::Relaxed);
+    }
+
     /// The indexes of the damaged entries.
     pub fn rotten(&self) -> Vec<u64> {
         self.shared.lock().damage.entries.keys().copied().collect()
@@ -399,7 +412,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
+        if vote.is_set_back() {
+            self.shared.set_back.store(true, Ordering::Relaxed);
+        }
         self.submit(Submission::SaveVote(vote), flushed);
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.shared.set_back.load(Ordering::Relaxed)
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {

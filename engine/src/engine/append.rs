@@ -22,7 +22,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && self.state.installing.is_none()
             && !self.matches(committed)
         {
-            self.stand_aside();
+            self.disagree_at(now, committed.index);
             return self.send_heartbeat_reply(token, request.position, None);
         }
         let (promise, rest) = rest::split(request.promise);
@@ -75,7 +75,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             if prev.index < self.state.committed.next_index() {
                 // Every leader has all committed entries (paper, 5.4.3). So this node's log is from another history.
-                self.stand_aside();
+                self.disagree_at(now, prev.index);
                 return self.refuse_append(token, position, AppendResult::Refused);
             }
             let hint = self.state.log.conflict_hint(prev);
@@ -87,7 +87,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let matched = entries.clone().last().map(|last| last.last_log_id()).or(header.prev_log_id);
         if !self.take_entries(entries) {
-            self.stand_aside();
+            self.disagree_at(now, header.prev_log_id.next_index());
             return self.refuse_append(token, position, AppendResult::Refused);
         }
         self.settle_election_deadline(now);
@@ -136,6 +136,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             || !is_believable(&vote)
             || !self.listens_to(sender)
         {
+            return false;
+        }
+        // A snapshot that this node has fetched may come from a later leader than its vote knows. The uncommitted entries of
+        // an earlier leader may then differ from committed ones, although nothing is wrong.
+        if self.state.committed.is_some_and(|committed| vote.term < committed.leader_id.term) {
             return false;
         }
         match vote.partial_cmp(&self.state.vote) {

@@ -6,7 +6,8 @@
 //!
 //! If the entry is applied, its effect is in the state, so the damage does not restrict the node.
 //!
-//! The driver can take the entry from any node: two entries with the same log id are equal.
+//! The driver can take the entry from any node: two entries with the same log id are equal. If the others have purged it, the
+//! driver can take a snapshot from any node, because a snapshot has only committed entries.
 
 use super::Engine;
 use crate::{LogIdOptionExt, Node, NodeId, Timestamp};
@@ -20,6 +21,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.enter("handle_damage");
         let there = self.state.log.purged().next_index()..self.state.log.last().next_index();
         self.state.damaged = first.filter(|index| there.contains(index));
+        self.purge_damage();
+        self.advance_leader_commit(now);
+    }
+
+    /// Purges the log up to the first damaged entry, if the durable snapshot covers it.
+    pub(super) fn purge_damage(&mut self) {
         let covered = self.state.snapshot.min(self.state.applied).next_index();
         if let Some(index) = self.state.damaged.filter(|index| *index < covered)
             && self.state.installing.is_none()
@@ -27,7 +34,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             self.purge(damaged);
         }
-        self.advance_leader_commit(now);
     }
 
     /// The first entry whose stored copy is known to be damaged.

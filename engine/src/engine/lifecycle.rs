@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::misfit::stored_misfit;
 use super::state::{Role, State, Timing, WaitingKind};
 use super::{Engine, RestartState};
 use crate::log_ids::LogIds;
@@ -9,7 +10,7 @@ use crate::log_lane::LogLane;
 use crate::log_sizes::LogSizes;
 use crate::{
     Command, ConfigError, EngineConfig, InitialNodes, InitializeError, LogId, LogIdOptionExt, Membership,
-    Node, NodeId, OwnPayload, Reply, StoredMembership, Timestamp, vote,
+    Node, NodeId, OwnPayload, Reply, StoredMembership, Timestamp,
 };
 
 /// The size in bytes that is assumed for an entry which the engine writes itself.
@@ -88,8 +89,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         engine.begin_quietly(now);
         engine.arm_election_at_start(now);
         engine.arm_snapshot(now);
-        if found.promise_cap == vote::LOST {
-            engine.stand_aside();
+        if stored_misfit(found.promise_cap).is_some() {
+            engine.stand_aside(now);
         }
         Ok(engine)
     }

@@ -1,17 +1,22 @@
 //! `Misfit`: why this node's directory cannot take part in its cluster, though the node is a member.
 
+use std::time::Duration;
+
 use super::Engine;
 use super::append::Envelope;
-use crate::{Node, NodeId, vote};
+use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
 
-/// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. Remove the
-/// node from the cluster, and let it join again with an empty directory.
+/// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. It grants no vote,
+/// acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore), this is stored with the vote and
+/// survives restarts.
+///
+/// The way back: the other members commit the node's removal, and it joins with a new store. Keep the old directory until the
+/// cluster serves without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Misfit {
-    /// This store has lost committed entries that it had acknowledged, or has others in their place. A leader's message
-    /// has shown it. The directory was restored from an older copy, or is damaged. Until it is restarted, the node
-    /// grants no vote and acknowledges nothing, because others may have counted on the lost entries.
+    /// This store has lost writes that it had acknowledged: the directory was restored from an older copy, or its log has
+    /// become shorter. A leader's message or the store itself has shown it. Others may have counted on the lost writes.
     SetBack,
     /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that it does not know
     /// any more.
@@ -19,25 +24,50 @@ pub enum Misfit {
     /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was replaced.
     OtherStore,
     /// A leader has other entries in the place of those that this node knows to be committed. This node may be the one
-    /// with the true log: keep its directory.
+    /// with the true log: do not replace it before its directory was compared with the others.
     Contradicted,
+}
+
+/// The misfit that a stored promise cap stands for.
+pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
+    match promise_cap {
+        vote::LOST => Some(Misfit::LostVote),
+        vote::SET_BACK => Some(Misfit::SetBack),
+        vote::CONTRADICTED => Some(Misfit::Contradicted),
+        _ => None,
+    }
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Why this node cannot take part in its cluster; `None` if it can.
     pub fn misfit(&self) -> Option<Misfit> {
         match self.state.set_back {
-            true if self.state.promise_cap == vote::LOST => Some(Misfit::LostVote),
-            true => Some(Misfit::SetBack),
+            true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
             false => self.timing.other_store.then_some(Misfit::OtherStore),
         }
     }
 
-    /// Called when a leader's message shows that this log is not what this store acknowledged. From now on, this node
-    /// takes no part.
-    pub(super) fn stand_aside(&mut self) {
+    /// The driver reports that the store has lost writes which it had acknowledged, perhaps in another group, and that the
+    /// store remembers this. From now on this node takes no part ([`Misfit::SetBack`]). A leader steps down.
+    pub fn handle_set_back(&mut self, now: Timestamp) {
+        self.enter("handle_set_back");
+        self.stand_aside(now);
+    }
+
+    /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has another one there. The
+    /// reason is saved with the vote: after a restart, the node could otherwise help to elect a leader that lacks the entry too.
+    pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
+        let contradicted = index < self.state.committed.next_index();
+        self.stand_aside(now);
+        self.state.promise_cap = if contradicted { vote::CONTRADICTED } else { vote::SET_BACK };
+        let io = self.state.lane.submit(self.state.log.last().next_index());
+        self.push(Command::SaveVote { io, vote: self.state.vote, promise_cap: self.state.promise_cap });
+    }
+
+    /// From now on, this node takes no part.
+    pub(super) fn stand_aside(&mut self, now: Timestamp) {
         self.state.set_back = true;
-        self.timing.election = None;
+        self.become_follower(now);
     }
 
     /// Notes whether a leader's message is meant for another store of this node.

@@ -425,6 +425,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     fn send_reply(&mut self, waiting: WaitingReply<NID>, holds: bool) {
         let WaitingReply { token, kind, .. } = waiting;
+        // The node may have learned since the request that it must take no part.
+        let holds = holds && !self.state.set_back;
         match kind {
             WaitingKind::Vote => self.send_vote_reply(token, false, holds, false),
             WaitingKind::Heartbeat { position, promised } => {

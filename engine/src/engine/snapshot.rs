@@ -16,6 +16,14 @@ fn precedes<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
     earlier == later || (earlier.index < later.index && earlier.leader_id <= later.leader_id)
 }
 
+/// Whether this can be the description of a snapshot that ends with `last`.
+fn is_sound<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId<NID>) -> bool {
+    meta.members().validate().is_ok()
+        && meta.membership.log_id.is_some_and(|stated| precedes(&stated, last))
+        && last.index <= NUMBER_MAX
+        && last.leader_id.term <= NUMBER_MAX
+}
+
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Orders a snapshot of what is applied, unless one is being built or nothing was applied since the last one.
     /// Returns whether it was ordered.
@@ -69,6 +77,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.state.snapshot = self.state.snapshot.max(last_log_id);
         self.arm_snapshot(now);
+        self.purge_damage();
         self.consider_purge(now);
     }
 
@@ -180,10 +189,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(last) = header.meta.last_log_id else {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         };
-        let sound = header.meta.members().validate().is_ok()
-            && header.meta.membership.log_id.is_some_and(|stated| precedes(&stated, &last))
-            && last.leader_id <= header.vote.leader_id()
-            && last.index <= NUMBER_MAX;
+        let sound = is_sound(&header.meta, &last) && last.leader_id <= header.vote.leader_id();
         let sender = Envelope { from: header.from, admitted: header.admitted, to: header.to };
         if !sound || !self.listens_to(&sender) {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
@@ -212,6 +218,29 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.installing = Some(Box::new(Installing { meta, token, position, vote }));
     }
 
+    /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry that is
+    /// [damaged](Self::handle_damage) here. It was received completely and is durable. No leader is needed, so a majority that
+    /// has all data can elect one afterwards.
+    ///
+    /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this node leads, takes
+    /// no part or installs another one, if it covers no damaged entry that is still to be applied, or if it contradicts
+    /// committed entries.
+    pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
+        self.enter("handle_fetched_snapshot");
+        let replaces_damage = |last: LogId<NID>| {
+            is_sound(&meta, &last) && self.lacking().is_some_and(|first| first <= last.index)
+        };
+        let is_free = !self.is_leader() && !self.state.set_back && self.state.installing.is_none();
+        if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
+            return self.send_snapshot_reply(token, 0, AppendResult::Refused);
+        }
+        // A campaign that began before the damage was found must not succeed while the log is replaced.
+        self.become_follower(now);
+        let installing = Installing { meta: meta.clone(), token, position: 0, vote: self.state.vote };
+        self.state.installing = Some(Box::new(installing));
+        self.push(Command::InstallSnapshot { meta });
+    }
+
     /// Whether a snapshot contradicts what is committed here. Every leader's log has all committed entries (paper,
     /// 5.4.3). So such a snapshot is damaged, from another cluster, or sent by a peer that lies.
     fn contradicts_commit(&self, meta: &SnapshotMeta<NID, N>) -> bool {
@@ -238,6 +267,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = meta.last_log_id.expect("a snapshot without a last entry was refused");
         if !installed {
             self.send_snapshot_reply(token, position, AppendResult::Refused);
+            self.purge_damage();
             return self.order_apply();
         }
         self.state.snapshot = self.state.snapshot.max(Some(last));

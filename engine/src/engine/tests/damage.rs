@@ -3,7 +3,8 @@
 use super::bench::{Bench, asks, at, config, entries, found};
 use super::misfits::takes_no_part;
 use crate::{
-    AppendResult, Command, EngineConfig, Misfit, RestartState, SavedVote, ServerState, StoredMembership, Vote,
+    AppendResult, Command, EngineConfig, LogId, Misfit, RestartState, SavedVote, ServerState, SnapshotMeta,
+    StoredMembership, Vote,
 };
 
 #[test]
@@ -93,8 +94,9 @@ fn a_damaged_entry_that_the_own_snapshot_covers_is_purged() {
     assert_eq!((node.engine.damaged(), node.engine.purged()), (Some(1), None), "no snapshot covers it yet");
     node.engine.trigger_snapshot();
     node.engine.handle_snapshot_built(node.now, node.engine.applied());
-    node.engine.handle_damage(node.now, Some(1));
     assert_eq!((node.engine.damaged(), node.engine.purged()), (None, Some(at(2, 1))));
+    node.engine.handle_damage(node.now, Some(2));
+    assert_eq!((node.engine.damaged(), node.engine.purged()), (None, Some(at(2, 2))));
 }
 
 #[test]
@@ -109,6 +111,39 @@ fn a_snapshot_that_covers_a_damaged_entry_is_installed_though_all_of_it_is_commi
     node.flush_all();
     assert_eq!(node.snapshot_answer(token), Some(AppendResult::Matched(Some(at(2, 2)))));
     assert_eq!((node.engine.damaged(), node.engine.last_log_id()), (None, Some(at(2, 3))));
+}
+
+/// Gives the node a snapshot up to `last` that it has fetched. Returns the token.
+fn fetched(node: &mut Bench, last: LogId<u64>) -> u64 {
+    let (token, membership) = (node.token(), node.engine.membership().clone());
+    let meta = SnapshotMeta { last_log_id: Some(last), membership, snapshot_id: "s".to_owned() };
+    node.engine.handle_fetched_snapshot(node.now, token, meta);
+    node.run();
+    token
+}
+
+#[test]
+fn a_fetched_snapshot_replaces_a_damaged_entry_without_a_leader() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+    node.engine.handle_damage(node.now, Some(1));
+    let token = fetched(&mut node, at(2, 2));
+    node.engine.handle_snapshot_installed(true);
+    node.flush_all();
+    assert_eq!(node.snapshot_answer(token), Some(AppendResult::Matched(Some(at(2, 2)))));
+    assert_eq!((node.engine.damaged(), node.engine.last_log_id()), (None, Some(at(2, 3))));
+    node.deadline();
+    assert_eq!(node.engine.role(), ServerState::Candidate);
+}
+
+#[test]
+fn a_fetched_snapshot_is_refused_unless_it_covers_the_damage_and_agrees_with_what_is_committed() {
+    for (damaged, last) in [(None, at(2, 2)), (Some(3), at(2, 2)), (Some(1), at(3, 2))] {
+        let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+        node.heartbeat(12, Some(at(2, 3)));
+        node.engine.handle_damage(node.now, damaged);
+        let token = fetched(&mut node, last);
+        assert_eq!(node.snapshot_answer(token), Some(AppendResult::Refused), "{damaged:?} {last}");
+    }
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Tests of nodes whose directory is not the one that the cluster counts on.
 
-use super::bench::{Bench, Entry, at, entries, origin};
+use super::bench::{Bench, Entry, at, config, entries, found, origin};
 use crate::{
-    AppendHeader, AppendResult, HeartbeatRequest, Misfit, ServerState, SnapshotHeader, SnapshotMeta, StoreId,
+    AppendHeader, AppendResult, Command, HeartbeatRequest, Misfit, RestartState, ServerState, SnapshotHeader,
+    SnapshotMeta, StoreId,
 };
 
 /// Checks that the node grants no vote, acknowledges nothing and never campaigns.
@@ -22,6 +23,16 @@ pub(super) fn takes_no_part(node: &mut Bench) {
     assert_ne!(node.engine.role(), ServerState::Candidate);
 }
 
+/// The node after a restart, with the last vote that it has saved.
+fn restarted(node: &Bench) -> Bench {
+    let saved = node.orders.iter().rev().find_map(|order| match order {
+        Command::SaveVote { vote, promise_cap, .. } => Some((*vote, *promise_cap)),
+        _ => None,
+    });
+    let (vote, promise_cap) = saved.expect("it has followed a leader");
+    Bench::with(config(1), RestartState { vote, promise_cap, ..found(&[1, 2, 3], &[2, 2, 2]) })
+}
+
 #[test]
 fn a_node_that_lacks_committed_entries_which_it_had_acknowledged_takes_no_part() {
     let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
@@ -31,8 +42,11 @@ fn a_node_that_lacks_committed_entries_which_it_had_acknowledged_takes_no_part()
     let token = node.heartbeat(12, Some(at(2, 4)));
     node.flush_all();
     assert!(!node.heartbeat_answer(token).unwrap().accepted);
-    assert_eq!(node.engine.misfit(), Some(Misfit::SetBack));
-    takes_no_part(&mut node);
+    let mut restarted = restarted(&node);
+    for node in [&mut node, &mut restarted] {
+        assert_eq!(node.engine.misfit(), Some(Misfit::SetBack));
+        takes_no_part(node);
+    }
 }
 
 #[test]
@@ -44,9 +58,43 @@ fn a_node_whose_committed_entries_are_others_than_the_leaders_takes_no_part() {
             true => node.append(12, Some(at(3, 2)), &[], None),
             false => node.append(12, Some(origin()), &entries(1, &[3]), None),
         };
-        assert_eq!(node.engine.misfit(), Some(Misfit::SetBack));
+        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted));
+        let mut restarted = restarted(&node);
+        assert_eq!(restarted.engine.misfit(), Some(Misfit::Contradicted));
         takes_no_part(&mut node);
+        takes_no_part(&mut restarted);
     }
+}
+
+#[test]
+fn a_leader_whose_store_is_set_back_steps_down() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[]);
+    node.lead(&[2]);
+    node.engine.handle_set_back(node.now);
+    assert_eq!((node.engine.is_leader(), node.engine.misfit()), (false, Some(Misfit::SetBack)));
+    takes_no_part(&mut node);
+}
+
+#[test]
+fn answers_that_wait_for_the_disk_are_refusals_once_the_store_is_set_back() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
+    let vote = node.vote_request(12, Some(at(2, 2)));
+    let append = node.append(12, Some(at(2, 2)), &entries(3, &[12]), None);
+    node.engine.handle_set_back(node.now);
+    node.flush_all();
+    assert!(!node.vote_answer(vote).unwrap().granted);
+    assert_eq!(node.append_answer(append), Some(AppendResult::HigherVote));
+}
+
+#[test]
+fn a_leader_from_before_this_nodes_snapshot_contradicts_nothing() {
+    let found = found(&[1, 2, 3], &[2, 2]);
+    let (last_log_id, membership) = (Some(at(22, 9)), found.memberships[0].clone());
+    let snapshot = Some(SnapshotMeta { last_log_id, membership, snapshot_id: "s".to_owned() });
+    let mut node = Bench::with(config(1), RestartState { snapshot, applied: last_log_id, ..found });
+    let token = node.append(12, Some(at(12, 9)), &[], None);
+    node.flush_all();
+    assert_eq!((node.append_answer(token), node.engine.misfit()), (Some(AppendResult::HigherVote), None));
 }
 
 #[test]
