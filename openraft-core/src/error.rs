@@ -1,6 +1,8 @@
 //! The errors that callers get: one small enum for each operation.
 
-use openraft_adapters::{Fatal, MembershipOf, NetworkError, RaftTypeConfig, SessionError, StorageError};
+use openraft_adapters::{
+    Fatal, LogIdOf, MembershipOf, NetworkError, RaftTypeConfig, SessionError, StorageError,
+};
 use openraft_engine::{ClusterVersion, Replica};
 
 use crate::InvalidConfig;
@@ -222,11 +224,10 @@ pub enum StartError<C: RaftTypeConfig> {
     },
     /// The log and the state machine do not fit together: there are entries missing between them.
     #[error(
-        "the state machine has applied {}, but the log has {}: \
-         the snapshot is damaged or missing, or both are from different times; restore both from one backup, or remove the \
-         node and add it again with an empty directory",
+        "the state machine has applied {}, but the log has {}: {}",
         entries_up_to(*applied),
-        entries_between(*purged, *last)
+        entries_between(*purged, *last),
+        gap_remedy(applied > last)
     )]
     Gap {
         /// The last entry applied.
@@ -236,6 +237,17 @@ pub enum StartError<C: RaftTypeConfig> {
         /// The last entry of the log.
         last: Option<u64>,
     },
+    /// The state does not come from this log: it is of another cluster, or of another history.
+    #[error(
+        "the state machine has applied the entry {applied}, but the log has {logged} in its place: this state does not belong \
+         to this log; put the node's own state back, or move this one aside"
+    )]
+    ForeignState {
+        /// The last entry applied.
+        applied: LogIdOf<C>,
+        /// The entry of the log with the same index.
+        logged: LogIdOf<C>,
+    },
     /// The replica needs the snapshot of another member, and none has sent one. Only
     /// [`Raft::try_start_group`](crate::Raft::try_start_group) returns this: try again later.
     #[error("it waits for the snapshot of another member, because it cannot restore its own ({cause})")]
@@ -243,6 +255,19 @@ pub enum StartError<C: RaftTypeConfig> {
         /// Why its own state cannot be restored.
         cause: String,
     },
+}
+
+fn gap_remedy(state_is_ahead: bool) -> &'static str {
+    match state_is_ahead {
+        true => {
+            "the state machine's files are from another time or store than the log; put back the log that belongs to them, or, \
+             if this node is to join with a new store, move them aside too and start again"
+        }
+        false => {
+            "the snapshot is damaged or missing; replace this member (`raftctl member replace`), or restore a backup if there \
+             is no other"
+        }
+    }
 }
 
 fn entries_up_to(last: Option<u64>) -> String {

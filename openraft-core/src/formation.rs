@@ -239,8 +239,8 @@ impl<C: RaftTypeConfig> Formation<C> {
         if recorded != from {
             return Ok(Err(format!(
                 "it comes from another store ({}) than the one recorded here ({}): its directory was wiped or replaced, or \
-                 two nodes run with the id {target}. Give each node its own id; or bring the old directory back; or, as \
-                 this cluster holds nothing yet, stop all nodes, clear all directories and start again",
+                 two nodes run with the id {target}. Give each node its own id; or bring the old directory back; or, if \
+                 no node has formed the cluster yet, stop all nodes, move all directories aside and start again",
                 from.store_id, recorded.store_id
             )));
         }
@@ -269,8 +269,8 @@ impl<C: RaftTypeConfig> Formation<C> {
                     return Err(format!(
                         "it has recorded another store ({their}) for node {id} than this node ({our}): the directory \
                          of node {id} was wiped or replaced while the cluster formed, or two nodes run with the id {id}. \
-                         Give each node its own id; then, as this cluster holds nothing yet, stop all nodes, clear all \
-                         directories and start again"
+                         Give each node its own id; then, if no node has formed the cluster yet, stop all nodes, move \
+                         all directories aside and start again"
                     ));
                 }
                 (None, _) => {
@@ -365,8 +365,8 @@ fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
     let id = asker.node_id;
     format!(
         "node {me} knows node {id} under another store ({known}): the directory of node {id} was wiped or replaced, or two \
-         nodes run with the id {id}. Give each node its own id; or bring the old directory back; or remove node {id} from \
-         the cluster and have it join again: with its old list it waits for ever"
+         nodes run with the id {id}. Give each node its own id; or bring the old directory back; or replace the \
+         member (`raftctl member replace {id}`)"
     )
 }
 

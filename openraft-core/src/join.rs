@@ -100,7 +100,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         if let Some(theirs) = request.cluster_id.filter(|theirs| *theirs != cluster_id) {
             return Some(format!(
                 "your directory belongs to the cluster {theirs}, and this is {cluster_id}: give the addresses of that \
-                 cluster, or an empty directory"
+                 cluster, or another directory"
             ));
         }
         let metrics = self.raft.metrics();

@@ -67,6 +67,7 @@
 //! - [`formation`] makes one cluster out of empty directories, before there is a core. [`join`] adds a node to a
 //!   running cluster.
 //! - `start` starts and ends the tasks. `restore` gets the state from another member if the own snapshot is damaged.
+//!   `fetch` reads the entries or the snapshot of a member, for this and for repairs.
 //! - `core` is the core's task: `turn` takes the messages, `writes` makes batches, `reads` handles linearizable reads,
 //!   `execute` carries out commands, `respond` answers callers, `publish` updates the metrics, `repair` replaces damaged entries.
 //! - `message` defines the messages to the core. They wait in the `inbox`; the `gate` limits how many come from peers.
@@ -86,6 +87,7 @@ mod campaigns;
 mod config;
 mod core;
 mod error;
+mod fetch;
 pub mod formation;
 mod gate;
 mod heartbeat_limit;

@@ -127,6 +127,8 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     ReadIndexAnswered { number: u64, answer: Result<ReadIndexReply<C::NodeId>, NetworkError> },
     /// A member has answered this node's question `number` for entries, or has not.
     LogRead { number: u64, answer: Result<LogPart<C>, NetworkError> },
+    /// The snapshot that this node has asked a member for was received and is durable. `None`: none was received.
+    SnapshotFetched { meta: Option<SnapshotMetaOf<C>> },
     /// A follower lacks an entry that is purged here.
     SnapshotWanted { by: ReplicaOf<C> },
     /// This node's snapshot is damaged, or a member without a state needs a newer one.

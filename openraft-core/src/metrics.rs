@@ -51,7 +51,7 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     /// member told it so. It no longer takes part in anything, and its process may end.
     pub removed: bool,
     /// If this node is a member but takes no part in its cluster: the reason. The content of its directory is not what
-    /// the other nodes expect. Remove the node, and let it join again with an empty directory.
+    /// the other nodes expect. [`Misfit`] says what to do.
     pub misfit: Option<Misfit>,
     /// On the leader: the state of each follower.
     pub followers: BTreeMap<C::NodeId, FollowerMetrics<C>>,
@@ -129,6 +129,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
             changed |=
                 set(&mut follower.matched, matched) | set(&mut follower.known_version, known_version(&id));
         }
+        revised |= set(&mut self.misfit, engine.misfit());
         changed |= set(&mut self.state, engine.role())
             | set(&mut self.vote, engine.vote())
             | set(&mut self.stepped_down, engine.stepped_down())
@@ -139,8 +140,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
             | set(&mut self.applied, engine.applied())
             | set(&mut self.snapshot, engine.snapshot())
             | set(&mut self.purged, engine.purged())
-            | set(&mut self.damaged, engine.damaged())
-            | set(&mut self.misfit, engine.misfit());
+            | set(&mut self.damaged, engine.damaged());
         Updated { changed: changed || revised, revised }
     }
 }
@@ -149,7 +149,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
 pub(crate) struct Updated {
     /// Whether any value has changed.
     pub(crate) changed: bool,
-    /// Whether the node was removed, or which followers do not answer: see [`Sleepers::revision`](crate::Sleepers::revision).
+    /// Whether the node was removed or takes no part, or which followers do not answer: see [`Sleepers::revision`](crate::Sleepers::revision).
     pub(crate) revised: bool,
 }
 

@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_adapters::{
-    Env, NetworkError, RaftLogStorage, RaftNetwork, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig,
-    ReadSnapshotRequest, ReplicaOf, SnapshotPart, StorageError, StoredMembershipOf,
+    Env, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf,
+    StoredMembershipOf,
 };
-use openraft_engine::LogIdOptionExt;
+use openraft_engine::{LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
+use tokio::sync::watch;
 
 use crate::StartError;
-use crate::core::REPAIR_BYTES;
+use crate::fetch::{Donor, NoSnapshot};
 
 /// The pause after no member has sent a snapshot. It doubles each time, up to the longest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -31,10 +32,10 @@ pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
 }
 
 /// How often the other members are asked for a snapshot.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ask {
     Once,
-    UntilOneSends,
+    /// The channel gets the reason for the wait.
+    UntilOneSends(Option<watch::Sender<String>>),
 }
 
 /// What is needed to ask the other members.
@@ -46,20 +47,12 @@ pub(crate) struct Restoring<'a, C: RaftTypeConfig> {
     pub(crate) ask: Ask,
 }
 
-/// Why a member has given no snapshot.
-enum Failure {
-    Network(NetworkError),
-    /// It has none that covers enough, or has replaced it during the transfer.
-    NotYet,
-    /// It cannot be stored or restored here.
-    Storage(StorageError),
-}
-
 impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// Installs the snapshot of another member.
     ///
     /// # Errors
-    /// `cause`, if this node knows no other member, or if none of them supports this. With [`Ask::Once`], also
+    /// `cause`, if this node knows no other member, if none of them supports this, or if they have contradicted its committed
+    /// entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
     pub(crate) async fn take_over(
         &self,
@@ -68,6 +61,12 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         cause: StartError<C>,
     ) -> Result<(), StartError<C>> {
         let found = log.log_state().await?;
+        if found.vote.is_contradicted() {
+            return Err(cause);
+        }
+        if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
+            waiting.send_replace(cause.to_string());
+        }
         let described = state_machine.current_snapshot().await.ok().flatten();
         let described = described.map(|snapshot| snapshot.meta.membership);
         let named = found.memberships.into_iter().chain(log.last_membership()).chain(described);
@@ -78,23 +77,28 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let (mut unsupported, mut pause) = (BTreeSet::new(), PAUSE_MIN);
         while unsupported.len() < others.len() {
             for (id, member) in &others {
-                let network = self.network.network(**id, &member.node);
-                match self.receive(&*network, covers, state_machine).await {
+                let donor = Donor {
+                    me: self.me,
+                    replica: Replica { node_id: **id, store_id: member.store_id },
+                    network: self.network.network(**id, &member.node),
+                    within: self.config.rpc_timeout,
+                };
+                match install_from(&donor, covers, state_machine).await {
                     Ok(()) => {
                         tracing::warn!(id = %self.me.node_id, from = %id, "took over the snapshot of another node: check this node's disk");
                         return Ok(());
                     }
-                    Err(Failure::Network(NetworkError::Refused { .. })) => {
+                    Err(NoSnapshot::Network(NetworkError::Refused { .. })) => {
                         unsupported.insert(**id);
                     }
-                    Err(Failure::Storage(error)) => return Err(error.into()),
-                    Err(Failure::NotYet | Failure::Network(_)) => {
+                    Err(NoSnapshot::Storage(error)) => return Err(error.into()),
+                    Err(NoSnapshot::NotYet | NoSnapshot::Network(_)) => {
                         unsupported.remove(*id);
                     }
                 }
             }
             if unsupported.len() < others.len() {
-                if self.ask == Ask::Once {
+                if matches!(self.ask, Ask::Once) {
                     return Err(StartError::NoSnapshotYet { cause: cause.to_string() });
                 }
                 tracing::error!(
@@ -108,44 +112,16 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         }
         Err(cause)
     }
+}
 
-    /// Receives the snapshot of one member, and installs it.
-    async fn receive(
-        &self,
-        network: &dyn RaftNetwork<C>,
-        covers: u64,
-        state_machine: &mut dyn RaftStateMachine<C>,
-    ) -> Result<(), Failure> {
-        let ask = |offset| async move {
-            let request = ReadSnapshotRequest { from: self.me, covers, offset, max_bytes: REPAIR_BYTES };
-            let answer = network.read_snapshot(request, self.config.rpc_timeout).await;
-            answer.map_err(Failure::Network)?.ok_or(Failure::NotYet)
-        };
-        let SnapshotPart { meta, length, mut content } = ask(0).await?;
-        let mut sink = state_machine.snapshot_sink(&meta).await.map_err(Failure::Storage)?;
-        let mut offset = 0;
-        let received = loop {
-            let bytes = content.len() as u64;
-            if bytes > 0 {
-                if let Err(error) = sink.write_at(offset, content).await {
-                    break Err(Failure::Storage(error));
-                }
-                offset += bytes;
-            }
-            if offset >= length {
-                break Ok(());
-            }
-            match ask(offset).await {
-                Ok(next) if next.meta == meta && !next.content.is_empty() => content = next.content,
-                Ok(_) => break Err(Failure::NotYet),
-                Err(failure) => break Err(failure),
-            }
-        };
-        if let Err(failure) = received {
-            sink.abort().await;
-            return Err(failure);
-        }
-        sink.finish().await.map_err(Failure::Storage)?;
-        state_machine.install_snapshot(&meta).await.map_err(Failure::Storage)
-    }
+/// Receives the snapshot of one member, and installs it.
+async fn install_from<C: RaftTypeConfig>(
+    donor: &Donor<C>,
+    covers: u64,
+    state_machine: &mut dyn RaftStateMachine<C>,
+) -> Result<(), NoSnapshot> {
+    let first = donor.begin_snapshot(covers).await?;
+    let sink = state_machine.snapshot_sink(&first.meta).await?;
+    let meta = donor.receive_snapshot(first, sink).await?;
+    Ok(state_machine.install_snapshot(&meta).await?)
 }

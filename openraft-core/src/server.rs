@@ -11,14 +11,14 @@ use openraft_adapters::{
     SnapshotSink, VoteOf,
 };
 use openraft_engine::{
-    AppendReply, ClusterVersion, HeartbeatReply, HeartbeatRequest, LogIdOptionExt, ReadIndexReply,
+    AppendReply, ClusterVersion, HeartbeatReply, HeartbeatRequest, LogIdOptionExt, Misfit, ReadIndexReply,
     ReadIndexRequest, TimeoutNowReply, TimeoutNowRequest, VoteReply, VoteRequest,
 };
 use openraft_replication::SnapshotProvider as _;
 use tokio::sync::oneshot;
 
 use crate::Raft;
-use crate::core::REPAIR_BYTES;
+use crate::fetch::REPAIR_BYTES;
 use crate::gate::GatePermit;
 use crate::log_reader::Intact;
 use crate::message::{PeerCall, RaftMsg};
@@ -142,6 +142,10 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let Some(place) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
+        // The state of this node differs from that of the others.
+        if self.shared.metrics.borrow().misfit == Some(Misfit::Contradicted) {
+            return ready(Ok(None)).boxed();
+        }
         let (snapshots, shared) = (self.shared.snapshots.upgrade(), Arc::downgrade(&self.shared));
         async move {
             let _place = place;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::{
-    RaftLogReader, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
+    LogIdOf, LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
     panic_text,
 };
 use openraft_engine::RaftEntry as _;
-use openraft_engine::{ClusterVersion, Engine, LogIdOptionExt, RestartState};
+use openraft_engine::{ClusterVersion, Engine, LogId, LogIdOptionExt, RestartState};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::batches::Batches;
@@ -39,7 +39,19 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two do not
     /// fit together. Then nothing was written.
     pub async fn start(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, None, None, Ask::UntilOneSends).await
+        Self::start_in(parts, None, None, Ask::UntilOneSends(None)).await
+    }
+
+    /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first sends to `waiting` why
+    /// the node's own state cannot be restored. Nothing is sent in other starts.
+    ///
+    /// # Errors
+    /// Like [`start`](Raft::start).
+    pub async fn start_reporting(
+        parts: RaftParts<C>,
+        waiting: watch::Sender<String>,
+    ) -> Result<Raft<C>, StartError<C>> {
+        Self::start_in(parts, None, None, Ask::UntilOneSends(Some(waiting))).await
     }
 
     /// Like [`start`](Raft::start), for one of several groups on this node, which share the memory of `budget`.
@@ -47,7 +59,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Errors
     /// Like [`start`](Raft::start).
     pub async fn start_sharing(parts: RaftParts<C>, budget: &SharedBudget) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), None, Ask::UntilOneSends).await
+        Self::start_in(parts, Some(budget.clone()), None, Ask::UntilOneSends(None)).await
     }
 
     /// Like [`start_sharing`](Raft::start_sharing), and the group sleeps while it has nothing to do: it has no task then, and takes
@@ -60,7 +72,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         budget: &SharedBudget,
         sleepers: &Sleepers,
     ) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::UntilOneSends).await
+        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::UntilOneSends(None)).await
     }
 
     /// Like [`start_group`](Raft::start_group), but if the replica has lost its snapshot, it asks each other member only once. Use
@@ -94,12 +106,16 @@ impl<C: RaftTypeConfig> Raft<C> {
             }
             found => found?,
         };
-        let applied_membership = membership_at::<C>(&found, &*log.reader()).await?;
+        let applied_membership = membership_at::<C>(&found, &*log).await?;
+        let applied = found.applied;
         let pending = PendingWrites::new();
         // Only a member votes for itself. So if the stored vote is for this node, it was a member.
         let was_a_member = found.vote.term > 0 && found.vote.node_id == me.node_id;
         let mut engine =
             Engine::new(config.engine_config(me), env.now(), found).map_err(InvalidConfig::from)?;
+        if log.is_set_back() {
+            engine.handle_set_back(env.now());
+        }
         engine.allow_rest(config.rest_ms.map(Duration::from_millis));
         // The engine takes the membership from the log or the snapshot: a purged log may contain none.
         let membership = &engine.membership().membership;
@@ -133,6 +149,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             machine: state_machine,
             in_use: false,
             missing: None,
+            applied,
             membership: applied_membership,
             log: reader.clone(),
             env: env.clone(),
@@ -210,6 +227,16 @@ async fn recover<C: RaftTypeConfig>(
             last: found.last_log_id.index(),
         });
     }
+    if let Some(applied) = applied
+        && let Some(logged) = logged_at(&found, applied.index).filter(|logged| *logged != applied)
+    {
+        // After a crash between the installation of a snapshot and the purge, the log may still have the entries that the
+        // snapshot has replaced. Those were never committed.
+        let committed = found.committed.filter(|hint| logged_at(&found, hint.index) == Some(*hint));
+        if covered != Some(applied) || applied.index < committed.max(found.purged).next_index() {
+            return Err(StartError::ForeignState { applied, logged });
+        }
+    }
     Ok(RestartState {
         vote: found.vote.vote,
         promise_cap: found.vote.promise_cap,
@@ -224,6 +251,12 @@ async fn recover<C: RaftTypeConfig>(
     })
 }
 
+/// The log id at `index`, if the log has this entry or it is the last purged one.
+fn logged_at<C: RaftTypeConfig>(log: &LogState<C>, index: u64) -> Option<LogIdOf<C>> {
+    let start = log.purged.iter().chain(&log.leader_starts).rfind(|start| start.index <= index)?;
+    (index < log.last_log_id.next_index()).then_some(LogId { leader_id: start.leader_id, index })
+}
+
 /// How many bytes of entries [`membership_at`] reads at once.
 const SCAN_BYTES: u64 = 1 << 20;
 
@@ -231,22 +264,27 @@ const SCAN_BYTES: u64 = 1 << 20;
 ///
 /// The log store knows its last two memberships without a search. If both came after the last applied entry, an earlier
 /// one may be in force there. To find it, this reads the entries between the snapshot and the last applied one.
+/// `None`: one of those is damaged. The earlier of the last two memberships is committed, so it will be applied soon.
 async fn membership_at<C: RaftTypeConfig>(
     found: &RestartState<C::NodeId, C::Node>,
-    log: &dyn RaftLogReader<C>,
-) -> Result<StoredMembershipOf<C>, StorageError> {
+    log: &dyn RaftLogStorage<C>,
+) -> Result<Option<StoredMembershipOf<C>>, StorageError> {
     let snapshot = found.snapshot.as_ref();
     let stated = found.memberships.iter().chain(snapshot.map(|meta| &meta.membership));
     let known = stated.filter(|stored| stored.log_id <= found.applied).max_by_key(|stored| stored.log_id);
     let mut membership = known.cloned().unwrap_or_default();
     if found.memberships.len() < 2 || found.memberships[0].log_id <= found.applied {
-        return Ok(membership);
+        return Ok(Some(membership));
     }
     let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
     let mut next = covered.max(found.purged.next_index());
     let end = found.applied.next_index();
     while next < end {
-        let entries = log.read(next..end, SCAN_BYTES).await.map_err(|error| {
+        let read = log.reader().read(next..end, SCAN_BYTES).await;
+        if read.is_err() && log.damaged().iter().any(|damaged| damaged.start < end && next < damaged.end) {
+            return Ok(None);
+        }
+        let entries = read.map_err(|error| {
             StorageError::new(
                 format!("reading entries {next}..{end} for the membership stated in them"),
                 &error,
@@ -260,7 +298,7 @@ async fn membership_at<C: RaftTypeConfig>(
             StorageError::message(format!("reading entries {next}..{end}"), "the log store returned none")
         })?;
     }
-    Ok(membership)
+    Ok(Some(membership))
 }
 
 /// Runs the core until it sleeps or ends. At its end, publishes the cause and answers the callers that still wait.
@@ -304,7 +342,7 @@ mod tests {
     use openraft_adapters::flushed;
     use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemStateMachine};
     use openraft_adapters::{Entry, EntryPayload, EntryRange, Env};
-    use openraft_engine::{LogId, Membership, Replica, SnapshotMeta, StoreId, Vote};
+    use openraft_engine::{Membership, Replica, SnapshotMeta, StoreId, Vote};
 
     use super::*;
     use crate::T;
@@ -321,7 +359,11 @@ mod tests {
 
     /// A log of `end` entries. The entry at each index `i` of `memberships` contains a membership of `i` nodes.
     async fn log(memberships: &[u64], end: u64) -> Arc<dyn RaftLogStorage<T>> {
-        let store = MemDisk::<T>::new().open();
+        log_on(&MemDisk::new(), memberships, end).await
+    }
+
+    async fn log_on(disk: &MemDisk<T>, memberships: &[u64], end: u64) -> Arc<dyn RaftLogStorage<T>> {
+        let store = disk.open();
         let entries = (0..end).map(|i| {
             let payload = match memberships.contains(&i) {
                 true => EntryPayload::Membership(Box::new(members(i))),
@@ -353,7 +395,7 @@ mod tests {
             [(0, None), (2, Some(1)), (19, Some(3)), (22, Some(20)), (25, Some(25)), (29, Some(27))]
         {
             let found = found_at(&*log, applied).await;
-            let membership = membership_at::<T>(&found, &*log.reader()).await.unwrap();
+            let membership = membership_at::<T>(&found, &*log).await.unwrap().unwrap();
             assert_eq!(membership.log_id, stated.map(id), "applied up to {applied}");
             assert_eq!(membership.membership.nodes().len() as u64, stated.unwrap_or(0));
         }
@@ -369,8 +411,47 @@ mod tests {
             snapshot_id: "s".to_owned(),
         };
         let found = RestartState { purged: Some(id(10)), snapshot: Some(meta), ..found_at(&*log, 20).await };
-        let membership = membership_at::<T>(&found, &*log.reader()).await.unwrap();
+        let membership = membership_at::<T>(&found, &*log).await.unwrap().unwrap();
         assert_eq!(membership.log_id, Some(id(3)));
+    }
+
+    #[tokio::test]
+    async fn a_damaged_entry_that_may_state_the_membership_does_not_stop_the_start() {
+        let disk = MemDisk::new();
+        let log = log_on(&disk, &[1, 3, 20, 25, 27], 30).await;
+        assert!(disk.rot(3));
+        assert_eq!(membership_at::<T>(&found_at(&*log, 19).await, &*log).await, Ok(None));
+    }
+
+    /// A state machine that has applied the entries up to `last`. It has a snapshot of them if `snapshot` is set.
+    async fn state_at(last: LogId<u64>, snapshot: bool) -> MemStateMachine<T, Nothing> {
+        let mut machine = MemStateMachine::<T, Nothing>::new();
+        let entries = (0..=last.index).map(|index| Entry::new(LogId { index, ..last }, EntryPayload::Blank));
+        machine.apply(EntryRange::from_entries(entries.collect())).await.unwrap();
+        if snapshot {
+            machine.snapshot_builder(Default::default()).await.unwrap().build().await.unwrap();
+        }
+        machine
+    }
+
+    #[tokio::test]
+    async fn a_state_that_has_applied_other_entries_than_the_log_has_does_not_start() {
+        let log = log(&[3], 9).await;
+        assert!(recover(&*log, &mut state_at(id(5), false).await).await.is_ok());
+        for applied in [LogId::new(0, 1, 5), LogId::new(1, 2, 5), LogId::new(4, 1, 8)] {
+            let refused = recover(&*log, &mut state_at(applied, false).await).await.unwrap_err();
+            assert_eq!(refused, StartError::ForeignState { applied, logged: id(applied.index) });
+        }
+    }
+
+    #[tokio::test]
+    async fn an_installed_snapshot_may_differ_from_the_log_only_where_that_is_not_committed() {
+        let (log, applied) = (log(&[3], 9).await, LogId::new(2, 2, 5));
+        for (committed, starts) in [(4, true), (5, false)] {
+            log.save_committed(id(committed));
+            flushed(|io| log.save_vote(Vote::new(2, 2).into(), io)).await.unwrap();
+            assert_eq!(recover(&*log, &mut state_at(applied, true).await).await.is_ok(), starts);
+        }
     }
 
     /// Starts node 1 on store 9, with this vote and a log that names store 1 for node 1.

@@ -1,6 +1,9 @@
 //! The state machine's task: applies entries in order, answers the writes that wait for them, builds and installs
 //! snapshots.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -15,7 +18,7 @@ use openraft_adapters::{
     SnapshotAccess, SnapshotMetaOf, SnapshotSink, SnapshotSource, StorageError, StoredMembershipOf,
     TaskHandle, panic_text,
 };
-use openraft_engine::{RaftEntry as _, StateHash, StoredMembership};
+use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use openraft_replication::SnapshotProvider;
 use tokio::sync::{Mutex, oneshot};
 
@@ -91,9 +94,9 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
     /// Drops the applier's own copy of `membership`, if it has one. It gets one when it reads the entry from the log store.
     pub(crate) fn share(&self, membership: &StoredMembershipOf<C>) {
         if let Ok(mut applier) = self.0.applier.try_lock()
-            && applier.membership == *membership
+            && applier.membership.as_ref() == Some(membership)
         {
-            applier.membership = membership.clone();
+            applier.membership = Some(membership.clone());
         }
     }
 
@@ -206,8 +209,12 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) in_use: bool,
     /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
     pub(crate) missing: Option<u64>,
-    /// The membership in force at the last applied entry. Snapshots contain it.
-    pub(crate) membership: StoredMembershipOf<C>,
+    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here, because the state may
+    /// have moved on since the engine ordered them.
+    pub(crate) applied: Option<LogIdOf<C>>,
+    /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a damaged entry,
+    /// and is unknown until the next one is applied.
+    pub(crate) membership: Option<StoredMembershipOf<C>>,
     pub(crate) log: Arc<LogReader<C>>,
     pub(crate) env: Env,
     pub(crate) inbox: Arc<Inbox<C>>,
@@ -227,12 +234,7 @@ impl<C: RaftTypeConfig> Applier<C> {
             StateMachineCommand::Apply { since, upto, tail } => self.apply(since, upto, tail).await,
             StateMachineCommand::BuildSnapshot => self.build_snapshot().await,
             StateMachineCommand::InstallSnapshot { meta } => {
-                let result = self.machine.install_snapshot(&meta).await;
-                if result.is_ok() {
-                    self.missing = None;
-                    self.answer_covered(meta.last_log_id);
-                    self.membership = meta.membership;
-                }
+                let result = self.install_snapshot(meta).await;
                 self.inbox.notify(Notification::SnapshotInstalled { result });
                 Ok(())
             }
@@ -250,6 +252,39 @@ impl<C: RaftTypeConfig> Applier<C> {
                 Ok(())
             }
         }
+    }
+
+    /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was ordered in the
+    /// place of a damaged entry is too old if the entry was repaired and applied in the meantime.
+    async fn install_snapshot(&mut self, meta: SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        let last = meta.last_log_id;
+        let goes_back = |applied: &LogIdOf<C>| {
+            last != Some(*applied) && (last < Some(*applied) || last.index() <= Some(applied.index))
+        };
+        if let Some(applied) = self.applied.filter(goes_back) {
+            return Err(StorageError::message(
+                format!("installing snapshot {:?}", meta.snapshot_id),
+                format!("the state is newer: it has the entries up to {applied}"),
+            ));
+        }
+        self.machine.install_snapshot(&meta).await?;
+        (self.applied, self.missing) = (last, None);
+        self.answer_covered(last);
+        self.membership = Some(meta.membership);
+        Ok(())
+    }
+
+    /// Checks that `entries` directly follow the last applied one.
+    fn check_follows(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
+        let Some(first) = entries.iter().next().map(|entry| entry.log_id) else { return Ok(()) };
+        if first.index == self.applied.next_index() && Some(first) > self.applied {
+            return Ok(());
+        }
+        let applied = self.applied.map_or_else(|| "nothing".to_owned(), |applied| applied.to_string());
+        Err(StorageError::message(
+            format!("applying {entries:?}"),
+            format!("these entries do not follow what was applied last, which is {applied}"),
+        ))
     }
 
     /// Whether entries from `since` on must wait for one that is damaged.
@@ -293,6 +328,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise returns
     /// them, for the task: the core must not be occupied for long.
     fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
+        self.check_follows(&entries)?;
         let content = Content::of(&entries);
         let at_once = self.batches.is_one(&entries) && !content.in_sessions;
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
@@ -302,6 +338,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     async fn apply_batch(&mut self, entries: EntryRange<C>) -> Result<(), StorageError> {
+        self.check_follows(&entries)?;
         let content = Content::of(&entries);
         let replies = match content.in_sessions {
             true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
@@ -327,6 +364,7 @@ impl<C: RaftTypeConfig> Applier<C> {
                 ),
             ));
         }
+        self.applied = Some(last);
         // Taken only after the checks: if they fail, the writes are still there, and the core answers them with the
         // cause.
         let mut pending = self.pending.take_through(last.index);
@@ -341,7 +379,7 @@ impl<C: RaftTypeConfig> Applier<C> {
                     Some(replies.next(log_id).expect("there is one reply for each proposal"))
                 }
                 EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembership::new(log_id, (**membership).clone());
+                    self.membership = Some(StoredMembership::new(log_id, (**membership).clone()));
                     None
                 }
                 EntryPayload::Blank => None,
@@ -368,7 +406,8 @@ impl<C: RaftTypeConfig> Applier<C> {
 
     /// The leader that has proposed the entry at `log_id`.
     fn led_by(&self, log_id: LogIdOf<C>) -> ForwardToLeader<C> {
-        ForwardToLeader::of(&self.membership.membership, Some(log_id.leader_id.node_id))
+        let known = self.membership.clone().unwrap_or_default();
+        ForwardToLeader::of(&known.membership, Some(log_id.leader_id.node_id))
     }
 
     /// Answers writes that were committed but not applied when a snapshot replaced them. The snapshot contains their
@@ -384,7 +423,14 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// are applied.
     async fn build_snapshot(&mut self) -> Result<(), StorageError> {
         let inbox = self.inbox.clone();
-        match self.machine.snapshot_builder(self.membership.clone()).await {
+        let builder = match self.membership.clone() {
+            Some(membership) => self.machine.snapshot_builder(membership).await,
+            None => Err(StorageError::message(
+                "building a snapshot",
+                "the membership may be stated in a damaged entry, and the next one is not applied yet",
+            )),
+        };
+        match builder {
             Ok(builder) => {
                 let using = self.using.clone();
                 self.builder = Some(self.env.spawn("snapshot", async move {
@@ -533,63 +579,5 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
             let _ = self.inbox.send(RaftMsg::BuildSnapshot { is_damaged: true });
         }
         read
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use openraft_adapters::engine::{LogId, SnapshotMeta, Timestamp};
-    use openraft_adapters::memory::{MemApp, MemDisk, MemStateMachine};
-
-    use super::*;
-    use crate::T;
-    use crate::caller::WriteCaller;
-    use crate::pending::PendingWrite;
-
-    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-    struct Nothing;
-
-    impl MemApp<T> for Nothing {
-        fn apply(&mut self, _: LogIdOf<T>, _: &String) {}
-    }
-
-    #[tokio::test]
-    async fn writes_that_an_installed_snapshot_covers_are_answered_at_once_and_later_ones_wait() {
-        let mut machine = MemStateMachine::<T, Nothing>::new();
-        let meta = SnapshotMeta { last_log_id: Some(LogId::new(2, 2, 7)), ..SnapshotMeta::default() };
-        let content = machine.snapshot_builder(StoredMembershipOf::<T>::default()).await.unwrap();
-        content.build().await.unwrap();
-        let built = machine.current_snapshot().await.unwrap().expect("just built");
-        let mut sink = machine.snapshot_sink(&meta).await.unwrap();
-        let chunk = built.source.read_at(0, 1 << 20).await.unwrap();
-        sink.write_at(0, chunk).await.unwrap();
-        sink.finish().await.unwrap();
-
-        let pending = PendingWrites::new();
-        let deadline = Timestamp::ZERO + Duration::from_secs(5);
-        let write = |index| {
-            let (tx, rx) = oneshot::channel();
-            (PendingWrite { log_id: LogId::new(1, 1, index), deadline, caller: WriteCaller::One(tx) }, rx)
-        };
-        let ((covered, mut told), (later, mut waits)) = (write(7), write(8));
-        pending.push(vec![covered, later]);
-        let mut applier = Applier {
-            machine: Box::new(machine),
-            in_use: false,
-            membership: StoredMembershipOf::<T>::default(),
-            missing: None,
-            log: Arc::new(LogReader::new(MemDisk::<T>::new().open(), Inbox::new())),
-            env: Env::tokio(),
-            inbox: Inbox::new(),
-            pending,
-            batches: Batches { max_bytes: 1 << 20, state_hash_every: None },
-            builder: None,
-            using: Arc::new(oneshot::channel().0),
-        };
-        applier.execute(StateMachineCommand::InstallSnapshot { meta }).await.unwrap();
-        assert!(matches!(*told.try_recv().unwrap().unwrap_err(), WriteError::OutcomeUnknown { .. }));
-        assert!(waits.try_recv().is_err());
     }
 }

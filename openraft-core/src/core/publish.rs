@@ -28,8 +28,13 @@ fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
     let (id, vote) = (now.id, now.vote);
     if now.misfit != before.misfit {
         match now.misfit {
+            Some(why @ Misfit::Contradicted) => tracing::error!(
+                %id, ?why, "takes no part in its cluster: the leader contradicts entries that are committed here. Keep this \
+                 directory: it may have the only copy of acknowledged writes"
+            ),
             Some(why) => tracing::error!(
-                %id, ?why, "takes no part in its cluster: remove this node, and let it join again with an empty directory"
+                %id, ?why, "takes no part in its cluster: replace this member (`raftctl member replace`). Its files are then \
+                 moved aside, and it joins with a new store"
             ),
             None => tracing::info!(%id, "takes part in its cluster again"),
         }

@@ -5,25 +5,29 @@
 //! leader is needed. Until then the node stays up: the state machine waits before the first damaged entry, and the engine
 //! neither campaigns nor acknowledges anything from there on.
 //!
-//! If the other members have purged the entry, a snapshot takes its place: the leader's, or this node's own if it has
-//! applied the entry before.
+//! If no member sends the entry, a snapshot takes its place:
+//!
+//! | the entry | the snapshot |
+//! |---|---|
+//! | is applied here | this node builds its own |
+//! | is purged elsewhere, and a leader speaks to this node | the leader sends it |
+//! | is purged elsewhere, and no leader does | this node fetches it from the member that has purged the entry |
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use openraft_adapters::{
-    EntryRange, IoFlushed, LogPart, NetworkError, RaftTypeConfig, ReadLogRequest, ReplicaOf, StorageError,
+    EntryRange, IoFlushed, LogPart, NetworkError, RaftTypeConfig, ReadLogRequest, ReplicaOf, SnapshotMetaOf,
+    StorageError, TaskHandle,
 };
-use openraft_engine::{LogIdOptionExt, Timestamp};
+use openraft_engine::{LogIdOptionExt, Replica, Timestamp};
 
 use super::RaftCore;
 use super::callers::NOBODY;
 use crate::Fatal;
+use crate::fetch::{Donor, NoSnapshot, REPAIR_BYTES};
 use crate::message::{Notification, RaftMsg};
-
-/// How many bytes of entries are asked for at once.
-pub(crate) const REPAIR_BYTES: u64 = 1 << 20;
 
 /// The pause after no member could send the entries.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -38,6 +42,8 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     number: u64,
     /// The members that could not help since the last repair or pause.
     asked: BTreeMap<C::NodeId, Vain>,
+    /// How often a member was asked for its snapshot.
+    fetches: usize,
     /// The state machine waits before this entry.
     stopped_at: Option<u64>,
     /// A snapshot is being installed, so nothing may be applied.
@@ -57,6 +63,19 @@ enum Step<C: RaftTypeConfig> {
     },
     /// No member could help. They are asked again at this time.
     Pauses(Timestamp),
+    /// A member's snapshot is being received.
+    Fetches {
+        _task: Fetching,
+    },
+}
+
+/// The task that receives a snapshot. It uses the store, so it ends with the core.
+struct Fetching(TaskHandle);
+
+impl Drop for Fetching {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 /// Why a member has given no entry.
@@ -77,6 +96,7 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
             step: Step::None,
             number: 0,
             asked: BTreeMap::new(),
+            fetches: 0,
             stopped_at: None,
             installing: false,
             repaired: 0,
@@ -159,29 +179,37 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     #[cold]
     fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
-        let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
-        let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
-        let damaged = inside.into_iter().find(|damaged| !damaged.is_empty());
-        let first = damaged.as_ref().map(|damaged| damaged.start);
-        if self.engine.damaged() != first {
-            self.engine.handle_damage(now, first);
-            self.execute(None)?;
-        }
+        let damaged = self.report_damage(now)?;
         self.resume_applying();
         match (&self.work.repair.step, damaged) {
-            (Step::Asked(_) | Step::Stores { .. }, _) => {}
+            (Step::Asked(_) | Step::Stores { .. } | Step::Fetches { .. }, _) => {}
             // A snapshot is being installed. What follows it has to be ordered again afterwards.
             (_, None) if self.work.repair.stopped_at.is_some() => {}
             (_, None) => {
                 tracing::info!(id = %self.me.node_id, "no entry of the log is known to be damaged any more");
                 self.work.repair.end();
             }
-            // The engine has purged it.
-            (_, Some(_)) if self.engine.damaged().is_none() => {}
             (Step::Pauses(until), Some(_)) if now < *until => {}
             (_, Some(damaged)) => return self.ask_for(now, damaged, cause),
         }
         Ok(())
+    }
+
+    /// Tells the engine where the log is damaged, until it purges no more. Returns the first damaged entries that remain.
+    fn report_damage(&mut self, now: Timestamp) -> Result<Option<Range<u64>>, Fatal> {
+        loop {
+            let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
+            let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
+            let damaged = inside.into_iter().find(|damaged| !damaged.is_empty());
+            // Of the entries that the snapshot covers, name the last one, so that one purge removes all of them.
+            let covered = self.engine.snapshot().min(self.engine.applied()).next_index();
+            let named = damaged.as_ref().map(|d| d.end.min(covered).saturating_sub(1).max(d.start));
+            if self.engine.damaged() == named {
+                return Ok(damaged);
+            }
+            self.engine.handle_damage(now, named);
+            self.execute(None)?;
+        }
     }
 
     /// If the entry for which the state machine waits is repaired, orders the remaining entries to be applied.
@@ -209,10 +237,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let others = members.iter().filter(|(id, _)| **id != self.me.node_id && !asked.contains_key(id));
         // `false` comes before `true`.
         let next = others.min_by_key(|(id, _)| (Some(**id) != leader, **id));
-        let Some((target, node)) = next.map(|(id, member)| (*id, member.node.clone())) else {
+        let Some(donor) = next.map(|(id, _)| *id).and_then(|id| self.donor(id)) else {
             return self.asked_in_vain(now, damaged.start, cause);
         };
-        let network = self.network(target, &node);
         let request = ReadLogRequest {
             from: self.me,
             must_apply: damaged.start >= self.engine.applied().next_index(),
@@ -221,22 +248,32 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         };
         let repair = &mut self.work.repair;
         repair.number += 1;
-        repair.step = Step::Asked(target);
-        let (number, inbox, within) =
-            (repair.number, self.inbox.clone(), self.config.replication.rpc_timeout);
+        repair.step = Step::Asked(donor.replica.node_id);
+        let (number, inbox) = (repair.number, self.inbox.clone());
         self.env.spawn("repair", async move {
-            let answer = network.read_log(request, within).await;
+            let answer = donor.entries(request).await;
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::LogRead { number, answer });
         });
         Ok(())
     }
 
+    /// The way to the member `id`; `None` if it is no member any more.
+    fn donor(&mut self, id: C::NodeId) -> Option<Donor<C>> {
+        let member = self.engine.membership().membership.nodes().get(&id)?.clone();
+        Some(Donor {
+            me: self.me,
+            replica: Replica { node_id: id, store_id: member.store_id },
+            network: self.network(id, &member.node),
+            within: self.config.replication.rpc_timeout,
+        })
+    }
+
     /// No member has given the entry `first`.
     fn asked_in_vain(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
+        let is_applied = first < self.engine.applied().next_index();
         let repair = &mut self.work.repair;
-        let found = |vain| repair.asked.values().any(|found| *found == vain);
-        if !found(Vain::Purged) && !found(Vain::Missing) {
+        if !is_applied && repair.asked.values().all(|vain| *vain == Vain::Unsupported) {
             // No member can ever send the entry. Continue as with a store that cannot be repaired.
             if repair.stopped_at.is_some() {
                 return Err(Fatal::Storage(cause));
@@ -245,16 +282,51 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.handle_damage(now, None);
             return self.execute(None);
         }
-        if found(Vain::Purged) && first < self.engine.applied().next_index() {
-            self.engine.trigger_snapshot();
-        }
         tracing::warn!(id = %self.me.node_id, entry = first, "no other member has sent the damaged entry: they are asked again");
-        self.work.repair.step = Step::Pauses(now + PAUSE);
-        if self.engine.is_leader() && first >= self.engine.applied().next_index() {
+        repair.step = Step::Pauses(now + PAUSE);
+        if is_applied {
+            // The state may be the only good copy of the entry's effect.
+            self.engine.trigger_snapshot();
+        } else if self.engine.is_leader() {
             // If no voter can take over, this node remains the leader.
             self.engine.transfer_leader(now, NOBODY, None);
+        } else if !self.engine.is_promised(now) && !repair.installing && self.engine.misfit().is_none() {
+            self.fetch_snapshot(first);
         }
         self.execute(None)
+    }
+
+    /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one. Several such members take
+    /// turns, because the snapshot of one may be damaged too.
+    fn fetch_snapshot(&mut self, first: u64) {
+        let repair = &mut self.work.repair;
+        let purged: Vec<_> =
+            repair.asked.iter().filter(|(_, vain)| **vain == Vain::Purged).map(|(id, _)| *id).collect();
+        let Some(turn) = repair.fetches.checked_rem(purged.len()) else { return };
+        repair.fetches += 1;
+        let Some(donor) = self.donor(purged[turn]) else { return };
+        let (snapshots, inbox) = (self.state_machine.snapshots().downgrade(), self.inbox.clone());
+        let task = self.env.spawn("fetch-snapshot", async move {
+            let fetched = async {
+                let begun = donor.begin_snapshot(first + 1).await?;
+                let sink = snapshots.upgrade().ok_or(NoSnapshot::NotYet)?.sink(begun.meta.clone()).await?;
+                donor.receive_snapshot(begun, sink).await
+            };
+            let meta = fetched.await.inspect_err(|error| {
+                tracing::warn!(id = %donor.me.node_id, from = %donor.replica.node_id, %error, "no snapshot came for the damaged entry");
+            });
+            // Sending fails only if the core has ended.
+            let _ = inbox.send(RaftMsg::SnapshotFetched { meta: meta.ok() });
+        });
+        self.work.repair.step = Step::Fetches { _task: Fetching(task) };
+    }
+
+    /// The snapshot of a member was received, or was not.
+    pub(super) fn handle_snapshot_fetched(&mut self, now: Timestamp, meta: Option<SnapshotMetaOf<C>>) {
+        self.work.repair.step = Step::Pauses(now + PAUSE);
+        if let Some(meta) = meta {
+            self.engine.handle_fetched_snapshot(now, NOBODY, meta);
+        }
     }
 
     /// A member has answered, or has not.
@@ -285,14 +357,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         repair.step = Step::None;
     }
 
-    /// The first of these entries, as long as this log has the same ones.
+    /// The first of these entries, as long as the log store has the same ones. They may have been purged or replaced since they
+    /// were asked for.
     fn own(&self, entries: EntryRange<C>) -> EntryRange<C> {
         let Some(first) = entries.first_index() else { return entries };
         let same = entries.iter().zip(first..).take_while(|(entry, index)| {
             entry.log_id.index == *index && self.engine.log_id_at(*index) == Some(entry.log_id)
         });
-        let end = first + same.count() as u64;
-        entries.slice(first..end)
+        let end = (first + same.count() as u64).min(self.engine.flushed().next_index());
+        let begin = first.max(self.engine.purged().next_index());
+        if begin < end { entries.slice(begin..end) } else { EntryRange::empty() }
     }
 
     /// The store has the entries again, or has failed.

@@ -29,6 +29,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         // Read after the last message was taken, so that none of them arrived later than `now`.
         let now = self.env.now();
+        if self.log.is_set_back() {
+            self.engine.handle_set_back(now);
+            self.execute(None)?;
+        }
         self.handle_notifications(now)?;
         for _ in 0..self.config.turn_messages {
             if self.work.turn_over {
@@ -202,7 +206,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::SnapshotInstalled { result } => {
                 if let Err(error) = &result {
-                    tracing::warn!(id = %self.me.node_id, %error, "the leader's snapshot was not installed");
+                    tracing::warn!(id = %self.me.node_id, %error, "the snapshot of another node was not installed");
                 }
                 self.work.repair.installs_snapshot(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
@@ -273,6 +277,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
+            RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),
             RaftMsg::SnapshotWanted { by } => self.send_snapshot_to(by),
             RaftMsg::BuildSnapshot { is_damaged: true } => {
                 self.engine.replace_snapshot();

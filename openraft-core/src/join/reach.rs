@@ -87,8 +87,8 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
         // node asks that one again.
         Ok((from, AppendResult::Matched(_) | AppendResult::HigherVote)) if from == asker => Ok(()),
         Ok((from, AppendResult::Conflict { .. })) if from == asker => Err(Objection::Lasting(format!(
-            "the directory of node {id} lacks entries that it had acknowledged: it is an older copy. Remove the node from the \
-             cluster, and let it join again with an empty directory"
+            "the directory of node {id} lacks entries that it had acknowledged: it is an older copy. Keep it, and replace \
+             the member (`raftctl member replace {id}`)"
         ))),
         Ok((from, _)) if from == asker => Err(Objection::Now("you cannot take entries now".to_owned())),
         Ok((from, _)) => Err(Objection::Lasting(format!("{from} answers at {is}, not {asker}"))),

@@ -11,6 +11,7 @@ mod leadership;
 mod leases;
 mod limits;
 mod membership;
+mod misfits;
 mod repairs;
 mod sessions;
 mod sleep;

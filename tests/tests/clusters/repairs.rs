@@ -1,9 +1,12 @@
 //! Nodes whose disks have damaged entries of the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use openraft_adapters::Env;
 use openraft_core::{Config, Fatal};
-use openraft_tests::cluster::Cluster;
+use openraft_engine::{BasicNode, Replica, StoreId};
+use openraft_tests::cluster::{Cluster, replica};
 
 /// Writes these numbers. Returns the index of the last one when all nodes have applied it.
 async fn write(cluster: &Cluster, numbers: std::ops::Range<u64>) -> u64 {
@@ -204,4 +207,110 @@ async fn entries_behind_a_snapshot_are_applied_if_the_damage_was_repaired_while_
     brake.release();
     cluster.applied(*damaged, last).await;
     assert_eq!(cluster.names(*damaged), names(0..20));
+}
+
+/// The leader has purged the entry and sends its snapshot; the other follower sends the entry. Both arrive while the state machine
+/// is busy with the entries before it.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_for_an_entry_that_was_repaired_meanwhile_does_not_take_the_state_back() {
+    let mut cluster = Cluster::start(3, Config { snapshot_keep_entries: 0, ..Config::default() }).await;
+    let leader = cluster.leader().await;
+    let [damaged, other] = cluster.others(leader)[..] else { unreachable!() };
+    for number in 0..20 {
+        write(&cluster, number..number + 1).await;
+        if number == 9 {
+            build_snapshots(&cluster, &[leader]).await;
+        }
+    }
+    cluster.stop(damaged).await;
+    assert!(cluster.nodes[&damaged].disk.rot(5));
+    cluster.router.partition(&[damaged], &[other]);
+    cluster.restart(damaged).await;
+    cluster.nodes[&damaged].brake.pull();
+    Env::tokio().sleep(Duration::from_secs(2)).await;
+    cluster.router.heal();
+    let wait = cluster.raft(damaged).wait(Some(Duration::from_secs(60)));
+    wait.metrics(|metrics| metrics.repaired_entries == 1, "the repair").await.unwrap();
+    cluster.nodes[&damaged].brake.release();
+    write(&cluster, 20..22).await;
+    assert_eq!(cluster.names(damaged), names(0..22));
+    let metrics = cluster.raft(damaged).metrics().borrow().clone();
+    assert_eq!((metrics.snapshot, metrics.purged), (None, None), "a refused snapshot causes no purge");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_leader_with_damage_in_what_it_has_applied_gives_its_state_to_a_new_node() {
+    let mut cluster = Cluster::start(1, Config::default()).await;
+    let last = write(&cluster, 0..20).await;
+    // A restart empties the tail, so that a follower is served from the log store.
+    restart_with_damage(&mut cluster, &[]).await;
+    cluster.leader().await;
+    cluster.applied(1, last).await;
+    for index in [5, 6, 11] {
+        assert!(cluster.nodes[&1].disk.rot(index));
+    }
+    cluster.start_empty(replica(2)).await;
+    cluster.raft(1).add_learner(2, replica(2).store_id, BasicNode::new("node 2"), false).await.unwrap();
+    cluster.applied(2, last).await;
+    assert_eq!(cluster.names(2), names(0..20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_majority_elects_a_leader_if_the_longer_log_has_damage_that_the_other_has_purged() {
+    let mut cluster = Cluster::start(3, Config { snapshot_keep_entries: 0, ..Config::default() }).await;
+    let leader = cluster.leader().await;
+    let [longer, shorter] = cluster.others(leader)[..] else { unreachable!() };
+    write(&cluster, 0..20).await;
+    build_snapshots(&cluster, &[shorter]).await;
+    cluster.stop(shorter).await;
+    cluster.raft(leader).client_write("20".to_owned()).await.unwrap();
+    cluster.router.partition(&[leader], &[longer, shorter]);
+    cluster.stop(longer).await;
+    assert!(cluster.nodes[&longer].disk.rot(5));
+    cluster.restart(longer).await;
+    cluster.restart(shorter).await;
+    assert_eq!(cluster.leader_among(&[longer, shorter]).await, longer);
+    let last = cluster.raft(longer).client_write("21".to_owned()).await.unwrap().log_id.index;
+    cluster.applied(shorter, last).await;
+    assert_eq!([cluster.names(longer), cluster.names(shorter)], [names(0..22), names(0..22)]);
+}
+
+/// The other group was created by the same node, so its entries have the same log ids.
+#[tokio::test(start_paused = true)]
+async fn no_entry_and_no_snapshot_is_taken_from_another_group_at_a_members_address() {
+    let config = Config { snapshot_keep_entries: 0, ..Config::default() };
+    for purges in [false, true] {
+        let mut cluster = Cluster::start(3, config.clone()).await;
+        let leader = cluster.leader().await;
+        let [damaged, other] = cluster.others(leader)[..] else { unreachable!() };
+        write(&cluster, 0..20).await;
+        let last = write(&cluster, 20..21).await;
+        let twin = twin_of(leader, last, purges).await;
+        for id in [damaged, other, leader] {
+            cluster.stop(id).await;
+        }
+        cluster.router.register(leader, Arc::new(twin.raft(leader).clone()));
+        assert!(cluster.nodes[&damaged].disk.rot(5));
+        cluster.restart(damaged).await;
+        Env::tokio().sleep(Duration::from_secs(30)).await;
+        assert_eq!(cluster.names(damaged), names(0..3), "it waits before the damaged entry");
+        cluster.restart(other).await;
+        cluster.applied(damaged, last).await;
+        assert_eq!(cluster.names(damaged), names(0..21));
+    }
+}
+
+/// A group whose only member is the node `id` on another store, with entries up to `last`.
+async fn twin_of(id: u64, last: u64, purges: bool) -> Cluster {
+    let mut twin = Cluster::start(1, Config { snapshot_keep_entries: 0, ..Config::default() }).await;
+    let store_id = StoreId(99);
+    twin.start_empty(Replica { node_id: id, store_id }).await;
+    let raft = twin.raft(id);
+    raft.initialize([(id, (store_id, BasicNode::default()))].into()).await.unwrap();
+    twin.leader_among(&[id]).await;
+    while raft.client_write("foreign".to_owned()).await.unwrap().log_id.index < last {}
+    if purges {
+        build_snapshots(&twin, &[id]).await;
+    }
+    twin
 }

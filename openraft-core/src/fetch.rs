@@ -1,0 +1,123 @@
+//! `Donor`: another member, from which this node fetches entries or a snapshot because its own copies are damaged.
+//!
+//! What comes counts only if it is from a replica of this group. The address may lead to another group with the same number, and
+//! all groups that one node creates begin with the same log ids. The answers do not name the replica that gives them, and nodes of
+//! earlier releases do not check who asks. So this node asks afterwards which replica is there. A store id is never used again: if
+//! the replica that the membership names is still there, it was there when the answer was given.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::{
+    LogPart, NetworkError, RaftNetwork, RaftTypeConfig, ReadLogRequest, ReadSnapshotRequest, ReplicaOf,
+    SnapshotMetaOf, SnapshotPart, SnapshotSink, StorageError,
+};
+use openraft_engine::{LogIdOptionExt, Vote, VoteRequest};
+
+/// How many bytes of entries or of a snapshot are asked for at once.
+pub(crate) const REPAIR_BYTES: u64 = 1 << 20;
+
+/// A member, and the way to it.
+pub(crate) struct Donor<C: RaftTypeConfig> {
+    /// This node.
+    pub(crate) me: ReplicaOf<C>,
+    /// The member, as this node's membership names it.
+    pub(crate) replica: ReplicaOf<C>,
+    pub(crate) network: Arc<dyn RaftNetwork<C>>,
+    /// The time limit for each request.
+    pub(crate) within: Duration,
+}
+
+/// Why a member has given no snapshot.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoSnapshot {
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    #[error("it has none that covers enough, or has replaced it during the transfer")]
+    NotYet,
+    /// It cannot be stored or restored here.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl<C: RaftTypeConfig> Donor<C> {
+    /// Asks for entries of the member's log.
+    pub(crate) async fn entries(
+        &self,
+        request: ReadLogRequest<C::NodeId>,
+    ) -> Result<LogPart<C>, NetworkError> {
+        let part = self.network.read_log(request, self.within).await?;
+        if matches!(part, LogPart::Entries(_)) {
+            self.identify().await?;
+        }
+        Ok(part)
+    }
+
+    /// Asks for the first part of a snapshot that covers the entries before the index `covers`.
+    pub(crate) async fn begin_snapshot(&self, covers: u64) -> Result<SnapshotPart<C>, NoSnapshot> {
+        let first = self.snapshot_part(covers, 0).await?;
+        // A snapshot that names this node's store is of this group, whoever has it.
+        if !first.meta.members().knows(&self.me) {
+            self.identify().await?;
+        }
+        Ok(first)
+    }
+
+    /// Writes the snapshot that begins with `first` into `sink`. It is durable when this returns its description.
+    pub(crate) async fn receive_snapshot(
+        &self,
+        first: SnapshotPart<C>,
+        mut sink: Box<dyn SnapshotSink>,
+    ) -> Result<SnapshotMetaOf<C>, NoSnapshot> {
+        let meta = first.meta.clone();
+        if let Err(failure) = self.copy(first, &mut *sink).await {
+            sink.abort().await;
+            return Err(failure);
+        }
+        sink.finish().await?;
+        Ok(meta)
+    }
+
+    async fn copy(&self, first: SnapshotPart<C>, sink: &mut dyn SnapshotSink) -> Result<(), NoSnapshot> {
+        let SnapshotPart { meta, length, mut content } = first;
+        let mut offset = 0;
+        loop {
+            let bytes = content.len() as u64;
+            if bytes > 0 {
+                sink.write_at(offset, content).await?;
+                offset += bytes;
+            }
+            if offset >= length {
+                return Ok(());
+            }
+            let next = self.snapshot_part(meta.last_log_id.next_index(), offset).await?;
+            if next.meta != meta || next.content.is_empty() {
+                return Err(NoSnapshot::NotYet);
+            }
+            content = next.content;
+        }
+    }
+
+    async fn snapshot_part(&self, covers: u64, offset: u64) -> Result<SnapshotPart<C>, NoSnapshot> {
+        let request = ReadSnapshotRequest { from: self.me, covers, offset, max_bytes: REPAIR_BYTES };
+        self.network.read_snapshot(request, self.within).await?.ok_or(NoSnapshot::NotYet)
+    }
+
+    /// Checks that the member answers at its address. The question is a pre-vote for the term 0: every release refuses it at
+    /// once, changes nothing, and names its replica in the answer.
+    async fn identify(&self) -> Result<(), NetworkError> {
+        let request = VoteRequest {
+            from: self.me,
+            admitted: None,
+            pre_vote: true,
+            vote: Vote::new(0, self.me.node_id),
+            last_log_id: None,
+            deposes: None,
+        };
+        let answerer = self.network.vote(request, self.within).await?.from;
+        if answerer == self.replica {
+            return Ok(());
+        }
+        Err(NetworkError::unreachable_because(self.replica, format!("{answerer} answered instead")))
+    }
+}
