@@ -88,9 +88,9 @@ pub struct SavedVote<NID> {
 /// The promise cap of a [lost](SavedVote::lost) vote.
 pub(crate) const LOST: Duration = Duration::MAX;
 /// The promise cap of a store that was [set back](SavedVote::set_back).
-pub(crate) const SET_BACK: Duration = Duration::new(u64::MAX, 0);
+pub(crate) const SET_BACK: Duration = Duration::new(u64::MAX, 1);
 /// The promise cap of a log whose committed entries were [contradicted](SavedVote::contradicted).
-pub(crate) const CONTRADICTED: Duration = Duration::new(u64::MAX - 1, 0);
+pub(crate) const CONTRADICTED: Duration = Duration::new(u64::MAX, 2);
 
 impl<NID> SavedVote<NID> {
     /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node cannot
