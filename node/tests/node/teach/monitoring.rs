@@ -8,7 +8,7 @@ use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
 use tower_service::Service;
 
-use super::nodes::{Words, cluster, end, soon};
+use super::nodes::{Words, addresses, end, node, soon};
 
 /// All names of metrics in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
@@ -19,7 +19,15 @@ fn names(text: &str) -> BTreeSet<&str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and_guide() {
     let dir = tempfile::tempdir().unwrap();
-    let (_, nodes) = cluster::<Words>(dir.path(), 3).await;
+    let (list, mut nodes) = (addresses(3), Vec::new());
+    for id in 1..=3 {
+        // A snapshot purges the log, so that the node shows the metrics of both.
+        let builder = node::<Words>(dir.path(), id).config(|config| config.snapshot_keep_entries = 0);
+        nodes.push(builder.cluster(list.clone()).start().await.unwrap());
+    }
+    for node in &nodes {
+        soon(node.ready()).await.unwrap();
+    }
     for node in &nodes {
         soon(node.write("word".to_owned())).await.unwrap();
     }
@@ -27,8 +35,8 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
     let leader = metrics.borrow().current_leader.unwrap();
     let leader = &nodes[leader as usize - 1];
     soon(leader.raft_node().raft().trigger().snapshot()).await.unwrap();
-    let snapshot = leader.raft_node().raft().wait(None).metrics(|m| m.snapshot.is_some(), "a snapshot");
-    soon(snapshot).await.unwrap();
+    let purged = leader.raft_node().raft().wait(None).metrics(|m| m.purged.is_some(), "a purge");
+    soon(purged).await.unwrap();
 
     let request = Request::get("/metrics").body(Body::empty()).unwrap();
     let answer = soon(leader.raft_node().admin_routes().call(request)).await.unwrap();
@@ -47,8 +55,7 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
     }
 
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    // Nothing was purged: the log is short.
-    let shown: BTreeSet<&str> = names(text).into_iter().chain(["raft_log_purged_index"]).collect();
+    let shown = names(text);
     for file in ["monitoring.md", "monitoring/alerts.yml", "monitoring/dashboard.json"] {
         let content = std::fs::read_to_string(docs.join(file)).unwrap();
         let unknown: Vec<_> = names(&content).difference(&shown).map(|name| name.to_string()).collect();
