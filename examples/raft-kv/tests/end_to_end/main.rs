@@ -33,4 +33,5 @@ mod recovery;
 mod refusals;
 mod results;
 mod serving;
+mod timed;
 mod wiped;

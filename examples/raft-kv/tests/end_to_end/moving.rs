@@ -1,5 +1,5 @@
-//! A cluster of real processes is moved, node by node, while a client writes: what was acknowledged stays, and the gap in
-//! service of each step is reported.
+//! A cluster of real processes is moved, node by node, while a client writes: what was acknowledged stays. `timed`
+//! bounds the gaps in service.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,6 +15,8 @@ struct Writer {
     addresses: Mutex<Vec<String>>,
     /// What was acknowledged, and when.
     acknowledged: Mutex<Vec<(u64, Instant)>>,
+    /// Each step so far, with its longest time without an acknowledgement.
+    gaps: Mutex<Vec<(&'static str, Duration)>>,
     stop: AtomicBool,
 }
 
@@ -25,7 +27,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Writer {
     fn new(addresses: Vec<String>) -> Self {
         let addresses = Mutex::new(addresses);
-        Self { addresses, acknowledged: Mutex::default(), stop: AtomicBool::new(false) }
+        Self {
+            addresses,
+            acknowledged: Mutex::default(),
+            gaps: Mutex::default(),
+            stop: AtomicBool::new(false),
+        }
     }
 
     fn run(&self) {
@@ -52,8 +59,8 @@ impl Writer {
         }
     }
 
-    /// Carries out a step and reports the longest time without an acknowledgement; writes must go on after it.
-    fn step(&self, name: &str, step: impl FnOnce()) {
+    /// Carries out a step and notes the longest time without an acknowledgement; writes must go on after it.
+    fn step(&self, name: &'static str, step: impl FnOnce()) {
         let begin = Instant::now();
         step();
         let done = Instant::now();
@@ -64,7 +71,7 @@ impl Writer {
         let times = acknowledged.iter().map(|(_, at)| *at).skip_while(|at| *at < begin);
         let times: Vec<Instant> = std::iter::once(begin).chain(times).collect();
         let gap = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
-        eprintln!("{name}: {} writes, longest gap {gap:?}", times.len() - 1);
+        lock(&self.gaps).push((name, gap));
     }
 
     /// It asks these from now on.
@@ -85,6 +92,11 @@ fn leader(cluster: &Cluster, ids: &[usize]) -> usize {
 
 #[test]
 fn a_cluster_is_moved_to_other_nodes_while_a_client_writes_and_nothing_acknowledged_is_lost() {
+    move_a_cluster();
+}
+
+/// Checks that nothing is lost. Returns the steps, each with its longest time without an acknowledged write.
+pub(crate) fn move_a_cluster() -> Vec<(&'static str, Duration)> {
     let (mut cluster, started) = Cluster::start(&["--snapshot-every", "30", "--snapshot-keep", "5"]);
     let addresses = |cluster: &Cluster, ids: &[usize]| -> Vec<String> {
         ids.iter().map(|id| cluster.address(*id).to_owned()).collect()
@@ -173,6 +185,7 @@ fn a_cluster_is_moved_to_other_nodes_while_a_client_writes_and_nothing_acknowled
     }
     let snapshots = rest[1..].iter().filter(|id| cluster.status(**id).unwrap()["snapshot_index"].is_u64());
     assert_eq!(snapshots.count(), 3, "they restarted without snapshots");
+    lock(&writer.gaps).clone()
 }
 
 /// Tells the writer to stop when it goes.
