@@ -17,3 +17,14 @@ pub mod upgrade;
 pub mod walk;
 
 pub use openraft_simulation::{explore, history, script, sim, testkit, world};
+
+/// Decides whether a check may go without `what`, which this machine does not allow.
+///
+/// # Errors
+/// With `CI=true` in the environment, because CI must check everything.
+pub fn may_leave_out(what: &str) -> Result<(), String> {
+    match std::env::var("CI").as_deref() {
+        Ok("true") => Err(format!("with CI=true, nothing may be left out, but this would be: {what}")),
+        _ => Ok(()),
+    }
+}

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs nodes of `raft-kv` in network namespaces, puts load on them, kills, pauses, cuts, fills, restarts, adds and
 /// removes them, and judges the histories of all operations. Needs root for namespaces and disks of limited size;
-/// without, it runs on loopback and says what it leaves out.
+/// without, it runs on loopback and says what it leaves out. With CI=true, it fails then.
 #[derive(Parser)]
 struct Arguments {
     /// How long there is load, in seconds.

@@ -18,7 +18,7 @@ use super::shell;
 const COMMAND_TIMEOUT_MS: u64 = 8_000;
 
 /// How long a node may take to shut down. If it takes longer, that is a defect.
-const STOP_PATIENCE: Duration = Duration::from_secs(600);
+const STOP_PATIENCE: Duration = Duration::from_secs(120);
 
 /// How often the export of a node is tried.
 const EXPORT_ATTEMPTS: u32 = 5;

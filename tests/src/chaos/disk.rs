@@ -185,8 +185,10 @@ mod tests {
     #[test]
     fn a_full_disk_takes_nothing_until_it_is_freed() {
         let dir = tempfile::tempdir().unwrap();
-        // Where none can be mounted, the harness goes without it too.
-        let Ok(disk) = Disk::limited(&dir.path().join("disk"), 1) else { return };
+        let disk = match Disk::limited(&dir.path().join("disk"), 1) {
+            Ok(disk) => disk,
+            Err(reason) => return crate::may_leave_out(&format!("a full disk ({reason})")).unwrap(),
+        };
         fs::create_dir_all(disk.data()).unwrap();
         let write = || fs::write(disk.data().join("file"), [1; 8192]);
         write().unwrap();

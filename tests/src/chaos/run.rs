@@ -16,13 +16,14 @@ use super::net::Network;
 use super::verdict;
 use super::windows::{self, Window};
 use crate::history::{self, Operation, Outcome};
+use crate::may_leave_out;
 
 /// Nodes that may join besides those that form the cluster.
 pub const STRANGERS: u64 = 2;
 
 /// How long the members may take to serve after everything is healed, and the cluster to form. Much longer than it
 /// takes, because the machine may be busy: only a defect reaches it.
-const HEALED_PATIENCE: Duration = Duration::from_secs(600);
+const HEALED_PATIENCE: Duration = Duration::from_secs(180);
 
 /// The last part of a run has no faults. Its length is that of the run divided by this.
 const CALM_SHARE: u32 = 8;
@@ -83,6 +84,7 @@ pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, Stri
     let can_be_made = |kind: &Kind| kinds.iter().any(|(here, _)| here == kind);
     let (required, left_out): (Vec<Kind>, Vec<Kind>) = settings.required.iter().partition(|k| can_be_made(k));
     for kind in left_out {
+        may_leave_out(&kind.to_string())?;
         let _ = writeln!(text, "chaos: {kind} is not required: it cannot be made here");
     }
     print!("{text}");
@@ -162,6 +164,7 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
             network
         }
         Err(reason) => {
+            may_leave_out(&format!("all cuts of links ({reason})"))?;
             let _ = writeln!(text, "chaos: on loopback ({reason}); left out: all cuts of links");
             Network::loopback(total)?
         }
@@ -179,6 +182,7 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
         });
     }
     if let Some(reason) = unlimited {
+        may_leave_out(&format!("full disks ({reason})"))?;
         let _ = writeln!(text, "chaos: no disks of limited size ({reason}); left out: full disks");
     }
     // A leader that was cut off steps down only after the longest election timeout, while another node campaigns much
