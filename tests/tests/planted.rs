@@ -1,12 +1,13 @@
-//! Checks that every planted defect still applies, and that each bug of other libraries in `docs/protocol.md` is
+//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in `docs/protocol.md` is
 //! planted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use openraft_tests::planted::check::{CHECKS, Verdict};
+use openraft_tests::may_leave_out;
 use openraft_tests::planted::defect::{self, Defect};
-use openraft_tests::planted::report::{PAGE, Results, row};
+use openraft_tests::planted::origin::Commit;
+use openraft_tests::planted::report::{KEPT, PAGE, Results};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -36,21 +37,42 @@ fn every_known_bug_of_others_is_planted() {
     assert_eq!(known, planted);
 }
 
-/// A new or changed defect needs a result. `--checks` makes that run short.
 #[test]
-fn every_defect_is_counted_on_the_page_and_something_notices_each() {
-    let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
-    for kind in defect::load(&root()).expect("tests/planted") {
-        let row = row(&kind);
-        assert!(page.contains(&row), "{PAGE} has no row {row:?}: write it again with `bin/planted --page`");
-    }
+fn every_defect_was_noticed_by_a_test_that_is_still_there() {
     let results = Results::open(&root()).expect("the results");
-    for defect in defects() {
-        let mut known = CHECKS.iter().filter_map(|check| results.get(Some(&defect), check.name));
-        let name = &defect.name;
-        assert!(
-            known.any(Verdict::is_caught),
-            "no test is known to notice it: run `planted --only {name} --write`"
-        );
-    }
+    let unnoticed = defects().into_iter().filter(|defect| results.last_noticed(defect).is_none());
+    let names: Vec<String> = unnoticed.map(|defect| defect.name).collect();
+    assert!(
+        names.is_empty(),
+        "no test is known to notice these defects, because they are new or changed, or their test is gone: {}. Commit, and run \
+         `cargo run -p openraft-tests --bin planted -- --missing --first --write`",
+        names.join(", ")
+    );
+}
+
+#[test]
+fn every_result_names_a_commit_of_this_history() {
+    let history = match Commit::history(&root()) {
+        Ok(history) => history,
+        Err(reason) => return may_leave_out(&format!("the commits of the results ({reason})")).unwrap(),
+    };
+    let results = Results::open(&root()).expect("the results");
+    let named: BTreeSet<&str> = results.commits().map(|commit| commit.hash.as_str()).collect();
+    let is_known = |hash: &str| hash.len() >= 7 && history.iter().any(|known| known.starts_with(hash));
+    let unknown: Vec<&str> = named.into_iter().filter(|hash| !is_known(hash)).collect();
+    assert!(
+        unknown.is_empty(),
+        "{KEPT} names commits that are not in this history: {unknown:?}. Run these defects again"
+    );
+}
+
+#[test]
+fn the_page_says_what_the_results_say() {
+    let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
+    let kinds = defect::load(&root()).expect("tests/planted");
+    let wanted = Results::open(&root()).expect("the results").page(&kinds);
+    assert!(
+        page == wanted,
+        "{PAGE} is out of date: run `cargo run -p openraft-tests --bin planted -- --page`"
+    );
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Parser;
 use openraft_tests::planted::check::{self, CHECKS, Check, Executables, Verdict};
 use openraft_tests::planted::defect::{self, Defect, Kind};
+use openraft_tests::planted::origin::Commit;
 use openraft_tests::planted::report::{PAGE, Results, cell};
 use openraft_tests::planted::scratch::Scratch;
 use openraft_tests::planted::twins::{Woven, weave};
@@ -20,22 +21,26 @@ struct Arguments {
     /// Only the defects with these names.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// Only the defects that no check is known to notice: they are new or changed, or their test is gone.
+    #[arg(long)]
+    missing: bool,
     /// Only these checks.
     #[arg(long, value_delimiter = ',')]
     checks: Vec<String>,
     /// Skips the remaining checks of a defect once one has noticed it.
-    #[arg(long, conflicts_with = "write")]
+    #[arg(long)]
     first: bool,
     /// Reuses the stored results of defects that have not changed.
     #[arg(long)]
     resume: bool,
-    /// Stores the results in tests/planted/results.json, and writes docs/planted-defects.md.
+    /// Stores the results in tests/planted/results.json, and writes docs/planted-defects.md. Everything else must be
+    /// committed, because each result names its commit.
     #[arg(long)]
     write: bool,
     /// Seconds after which a search is given up, which counts as not noticed.
     #[arg(long, default_value_t = 600)]
     search_seconds: u64,
-    /// Only writes docs/planted-defects.md from the stored results.
+    /// Only drops the stored results that no longer count, and writes docs/planted-defects.md from the others.
     #[arg(long)]
     page: bool,
     /// Only checks that the code compiles with all defects in it.
@@ -53,7 +58,8 @@ struct Run<'a> {
     checks: Vec<&'static Check>,
     first: bool,
     resume: bool,
-    write: bool,
+    /// The commit that is tested, if the results are to be stored.
+    commit: Option<Commit>,
     search: Duration,
     woven: Woven,
     scratch: Scratch,
@@ -81,16 +87,25 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
     let root = root.canonicalize().map_err(|error| format!("{}: {error}", root.display()))?;
     let kinds = defect::load(&root)?;
     let mut wanted = wanted_defects(&kinds, &arguments.only)?;
-    let checks = wanted_checks(&arguments.checks)?;
-    wanted.retain(|defect| checks.iter().any(|check| check.concerns(defect)));
+    let mut checks = wanted_checks(&arguments.checks)?;
+    let mut results = Results::open(&root)?;
+    wanted.retain(|defect| !arguments.missing || results.last_noticed(defect).is_none());
+    // Without a choice of checks, a defect in code that none of them runs must show as a survivor.
+    wanted.retain(|defect| arguments.checks.is_empty() || checks.iter().any(|check| check.concerns(defect)));
+    checks.retain(|check| wanted.iter().any(|defect| check.concerns(defect)));
     if arguments.list {
         list(&kinds);
         return Ok(0);
     }
     if arguments.page {
-        write_page(&root, &Results::open(&root)?, &kinds)?;
+        results.keep(&root, &kinds)?;
+        write_page(&root, &results, &kinds)?;
         return Ok(0);
     }
+    if wanted.is_empty() && !arguments.missing {
+        return Err("none of these checks runs the code of these defects".to_owned());
+    }
+    let commit = arguments.write.then(|| Commit::of(&root)).transpose()?;
     // Always include all defects, so that another selection needs no new build.
     let woven = weave(&root, kinds.iter().flat_map(|kind| &kind.defects))?;
     let directory = arguments.scratch.clone().unwrap_or_else(|| root.join("target/planted"));
@@ -102,7 +117,6 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         return check::compile(&scratch, &target).map(|()| 0).map_err(broken);
     }
     let built = check::build(&scratch, &checks).map_err(broken)?;
-    let results = Results::open(&root)?;
     let Arguments { first, resume, write, .. } = *arguments;
     let search = Duration::from_secs(arguments.search_seconds);
     let mut run = Run {
@@ -111,7 +125,7 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         checks,
         first,
         resume,
-        write,
+        commit,
         search,
         woven,
         scratch,
@@ -188,25 +202,33 @@ impl Run<'_> {
 
     /// Runs the selected checks that concern the defect.
     fn ask(&mut self, defect: Option<&Defect>) -> Result<Vec<Verdict>, String> {
-        let in_force = defect.and_then(|defect| self.woven.numbers.get(&defect.name).copied());
         let mut verdicts: Vec<Verdict> = Vec::new();
         for check in self.concerned(defect) {
             if self.first && verdicts.iter().any(Verdict::is_caught) {
                 break;
             }
-            let known = self.results.get(defect, check.name).filter(|_| self.resume).cloned();
+            // Without a defect, a check must pass today, whatever it did before.
+            let known =
+                self.results.get(defect, check.name).filter(|_| self.resume && defect.is_some()).cloned();
             let verdict = match known {
                 Some(known) => known,
-                None => check.run(&self.built, in_force, self.search)?,
+                None => self.run(check, defect)?,
             };
             println!("    {:<12} {}", check.name, told(&verdict));
-            self.results.put(defect, check.name, verdict.clone());
             verdicts.push(verdict);
         }
-        if self.write {
+        Ok(verdicts)
+    }
+
+    /// Runs one check, and stores its result at once, so that a run that is interrupted can be continued.
+    fn run(&mut self, check: &Check, defect: Option<&Defect>) -> Result<Verdict, String> {
+        let in_force = defect.and_then(|defect| self.woven.numbers.get(&defect.name).copied());
+        let verdict = check.run(&self.built, in_force, self.search)?;
+        if let Some(commit) = &self.commit {
+            self.results.put(defect, check.name, verdict.clone(), commit.clone());
             self.results.keep(self.root, self.kinds)?;
         }
-        Ok(verdicts)
+        Ok(verdict)
     }
 }
 

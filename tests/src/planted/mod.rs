@@ -5,7 +5,7 @@
 //! cargo run -p openraft-tests --bin planted -- --list
 //! cargo run -p openraft-tests --bin planted -- --only commit-of-an-earlier-term --checks scenarios,walks
 //! cargo run -p openraft-tests --bin planted -- --first        # stop at the first check that notices
-//! cargo run -p openraft-tests --bin planted -- --write        # docs/planted-defects.md
+//! cargo run -p openraft-tests --bin planted -- --missing --first --write   # results for defects that have none
 //! ```
 //!
 //! - [`defect`]: the defects, read from `tests/planted/*.toml`. Each names a file, a text to find, and its replacement.
@@ -15,6 +15,7 @@
 //! - [`scratch`]: the copy of the workspace, and its own directory of what is built. Both are kept from run to run.
 //! - [`check`]: the groups of checks, how each is built and run.
 //! - [`process`]: running a program with limits of time and memory, and what its output says of a failure.
+//! - [`origin`]: the commit and the test that a result names.
 //! - [`report`]: the stored results, and the page that is made from them.
 //!
 //! Each group of tests runs with every defect in the code that it uses, even if another group has noticed it. A defect
@@ -22,6 +23,7 @@
 
 pub mod check;
 pub mod defect;
+pub mod origin;
 pub mod process;
 pub mod report;
 pub mod scratch;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{CHECKS, Check, Verdict};
 use super::defect::{Defect, Kind};
+use super::origin::{Commit, Tests};
 
 /// The name for the results without a defect.
 const NOTHING: &str = "(nothing planted)";
@@ -28,22 +29,33 @@ pub struct Results {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Known {
     fingerprint: String,
-    verdicts: BTreeMap<String, Verdict>,
+    verdicts: BTreeMap<String, Found>,
+}
+
+/// The result of one check, and the commit with which it was found.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Found {
+    #[serde(flatten)]
+    verdict: Verdict,
+    #[serde(flatten)]
+    commit: Commit,
 }
 
 impl Results {
-    /// Reads the stored results of the workspace at `root`.
+    /// Reads the stored results of the workspace at `root`, without those whose test is no longer there.
     ///
     /// # Errors
     /// If they cannot be read.
     pub fn open(root: &Path) -> Result<Self, String> {
         let path = root.join(KEPT);
         let failed = |error: String| format!("{}: {error}", path.display());
-        let of = match std::fs::read(&path) {
+        let mut of: BTreeMap<String, Known> = match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(failed(error.to_string())),
             Ok(text) => serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?,
         };
+        let tests = Tests::of(root)?;
+        of.values_mut().for_each(|known| known.verdicts.retain(|_, found| tests.have(&found.verdict)));
         Ok(Self { of })
     }
 
@@ -67,18 +79,33 @@ impl Results {
 
     /// The stored result of `check` with `defect`. If that is `None`, the result without a defect.
     pub fn get(&self, defect: Option<&Defect>, check: &str) -> Option<&Verdict> {
+        self.found(defect, check).map(|found| &found.verdict)
+    }
+
+    fn found(&self, defect: Option<&Defect>, check: &str) -> Option<&Found> {
         let (name, fingerprint) = key(defect);
         self.of.get(name).filter(|known| known.fingerprint == fingerprint)?.verdicts.get(check)
     }
 
-    /// Records the result of `check`.
-    pub fn put(&mut self, defect: Option<&Defect>, check: &str, verdict: Verdict) {
+    /// The newest commit at which a check has noticed the defect, as it is today.
+    pub fn last_noticed(&self, defect: &Defect) -> Option<&Commit> {
+        let found = CHECKS.iter().filter_map(|check| self.found(Some(defect), check.name));
+        found.filter(|found| found.verdict.is_caught()).map(|found| &found.commit).max()
+    }
+
+    /// The commits that the results name.
+    pub fn commits(&self) -> impl Iterator<Item = &Commit> {
+        self.of.values().flat_map(|known| known.verdicts.values()).map(|found| &found.commit)
+    }
+
+    /// Records the result of `check` at `commit`.
+    pub fn put(&mut self, defect: Option<&Defect>, check: &str, verdict: Verdict, commit: Commit) {
         let (name, fingerprint) = key(defect);
         let known = self.of.entry(name.to_owned()).or_default();
         if known.fingerprint != fingerprint {
             *known = Known { fingerprint, verdicts: BTreeMap::new() };
         }
-        known.verdicts.insert(check.to_owned(), verdict.rounded());
+        known.verdicts.insert(check.to_owned(), Found { verdict: verdict.rounded(), commit });
     }
 
     /// The page that sums them up.
@@ -106,7 +133,13 @@ impl Results {
             let counts =
                 CHECKS.iter().map(|check| (check.name, caught(check))).filter(|(_, count)| *count > 0);
             let counts: Vec<String> = counts.map(|(name, count)| format!("{name} {count}")).collect();
-            say(&mut page, &format!("{} {} |", row(kind), counts.join(", ")));
+            let commits = || kind.defects.iter().map(|defect| self.last_noticed(defect));
+            let [oldest, newest] = [commits().min(), commits().max()].map(|commit| match commit.flatten() {
+                Some(Commit { date, hash }) => format!("{date} ({hash})"),
+                None => "never".to_owned(),
+            });
+            let (title, defects, counts) = (&kind.title, kind.defects.len(), counts.join(", "));
+            say(&mut page, &format!("| {title} | {defects} | {counts} | {oldest} | {newest} |"));
         }
         page
     }
@@ -114,11 +147,6 @@ impl Results {
     fn is_caught(&self, defect: &Defect, check: &str) -> bool {
         self.get(Some(defect), check).is_some_and(Verdict::is_caught)
     }
-}
-
-/// How the row of a kind begins: with how many defects it has.
-pub fn row(kind: &Kind) -> String {
-    format!("| {} | {} |", kind.title, kind.defects.len())
 }
 
 fn key(defect: Option<&Defect>) -> (&str, String) {
@@ -144,18 +172,24 @@ const HEAD: &str = "\
 # Planted defects
 
 This page shows whether the project's tests notice a defect. `planted` puts known defects into a copy of the code, one at
-a time, and runs each group of tests. Every defect here is noticed by at least one group.
+a time, and runs each group of tests. Every defect here was noticed by at least one group, at the commit that its result
+names. That does not prove that it is noticed today: [the last table](#defects-by-area) says how old the results are.
 
 | command | what it does |
 |---|---|
 | `cargo run -p openraft-tests --bin planted -- --list` | lists the defects and says what is wrong in each |
 | `cargo run -p openraft-tests --bin planted -- --only NAME` | tests with one defect |
-| `cargo run -p openraft-tests --bin planted -- --resume --write` | tests with all defects that are new or have changed, keeps the results, and writes this page |
+| `cargo run -p openraft-tests --bin planted -- --missing --first --write` | tests with the defects that have no result, each until a group notices it; keeps the results, and writes this page |
+| `cargo run -p openraft-tests --bin planted -- --checks log-store,sled --write` | tests anew with all defects of these groups, and keeps the results |
 | `cargo run -p openraft-tests --bin planted -- --page` | only writes this page, from the results that are kept |
 
 The defects are in `tests/planted/*.toml`. The results are in `tests/planted/results.json`: one line for each defect,
-with the test that failed first. `.ci/run` does not run the groups of tests with defects, because that takes more than
-an hour. An ordinary test checks that every defect can still be put into the code (`tests/tests/planted.rs`).
+with the commit and the test that failed first. Searches and simulations name the broken invariant instead. A result no
+longer counts when its defect is changed, or its test is removed or renamed.
+
+`.ci/run` does not run the groups of tests with defects, because that takes more than an hour; `.ci/long` runs those of the
+two stores. Ordinary tests check that every defect can still be put into the code, and has a result that counts
+(`tests/tests/planted.rs`).
 
 ## Groups of tests
 
@@ -171,5 +205,7 @@ does not end within its time limit has noticed the defect, except for `search`, 
 const AREAS: &str = "
 ## Defects by area
 
-| area | defects | noticed by |
-|---|---|---|";
+Each defect was last noticed at some commit. The last two columns have the oldest and the newest of these, by their days.
+
+| area | defects | noticed by | oldest | newest |
+|---|---|---|---|---|";

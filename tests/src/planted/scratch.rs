@@ -87,7 +87,8 @@ fn bring_over(from: &Path, other: &BTreeMap<PathBuf, &[u8]>, to: &Path) -> io::R
     Ok(())
 }
 
-fn names(directory: &Path) -> io::Result<Vec<String>> {
+/// The sources and directories in `directory`.
+pub(super) fn names(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
