@@ -91,7 +91,10 @@ where
     F: Future + Send + 'static,
 {
     fn execute(&self, task: F) {
-        lock(&self.0).spawn(async {
+        let mut tasks = lock(&self.0);
+        // Each request starts a task, and the set keeps the memory of a finished one until it is taken out.
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async {
             task.await;
         });
     }
