@@ -27,16 +27,18 @@ pub struct GroupRecord<N: Node> {
 #[serde(bound = "")]
 #[non_exhaustive]
 pub enum GroupStage<N: Node> {
-    /// It is the first member of the group. Its log may not say so yet.
+    /// It is the first member of the group. If its log is empty, the node ended before the group was created, and the record
+    /// counts for nothing.
     Led,
     /// It is a member. If its log is empty, it asks these members to admit it.
     Joined {
-        /// The addresses of members.
+        /// The addresses of members. There are none if this replica has created the group: then an empty log is a loss.
         members: Vec<N>,
         /// Whether it becomes a voter as soon as it has caught up.
         promote: bool,
     },
-    /// It is no member any more. What is left of its log and its snapshots must be removed.
+    /// It is no member any more. What is left of its log and its snapshots must be removed. If the record has the id of the
+    /// group, it stays: so the node knows that the group exists on other nodes.
     Removed,
     /// The group has ended, and its number is not used again.
     Destroyed {
@@ -89,6 +91,22 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// `None`: each leader notices a stuck disk only at its own next write.
     fn unfinished_write(&self) -> Option<u64> {
         None
+    }
+
+    /// The groups of which the store has a log, with or without a record. A start reports those without one.
+    ///
+    /// Default: none. Such a log is then noticed only when a call would create a replica in its place.
+    ///
+    /// # Errors
+    /// If the store cannot say.
+    fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    /// What [`RaftLogStorage::is_set_back`] returns for the logs of this store. The records may then be old too, so the node
+    /// creates and removes no replica, and answers no question about groups. This must be cheap. Default `false`.
+    fn is_set_back(&self) -> bool {
+        false
     }
 }
 
@@ -143,7 +161,8 @@ pub enum GroupQuestion<N: Node> {
         /// Groups of which the asking node believes that the asked one leads them.
         led: Vec<u64>,
     },
-    /// Whether the replica that asks is still a member.
+    /// Whether the replica that asks is still a member. With the store id 0 and no id of a group: whether the asked node has a
+    /// group with this number. If it has, it answers [`GroupReply::Done`] or [`GroupReply::NoMember`].
     StillMember,
 }
 
@@ -172,7 +191,8 @@ pub enum GroupReply<N: Node> {
         /// The reason and what to do, as a text for an operator.
         reason: String,
     },
-    /// The group has ended.
+    /// A group with this number has ended, but perhaps not the one that was asked about. Release 0.2.0 answers this in place of
+    /// [`Ended`](Self::Ended). No data is removed because of it.
     Destroyed,
     /// The answer to [`GroupQuestion::Alive`].
     Alive {
@@ -190,9 +210,29 @@ pub enum GroupReply<N: Node> {
     Joining,
     /// The replica that asks was removed from the group.
     NoMember,
+    /// The group with this id has ended.
+    Ended {
+        /// The id of the group.
+        group_id: ClusterId,
+    },
+    /// This node is about to create a group with this number. The node may ask again.
+    Creating,
 }
 
-/// Sends [`GroupRequest`]s.
+impl<N: Node> GroupReply<N> {
+    /// The same answer in a form that release 0.2.0 can decode. A network sends this to nodes of that release.
+    #[must_use]
+    pub fn for_release_0_2(self) -> Self {
+        match self {
+            Self::Ended { .. } => Self::Destroyed,
+            Self::Creating => Self::NotNow { reason: "it is creating the group".to_owned() },
+            known => known,
+        }
+    }
+}
+
+/// Sends [`GroupRequest`]s. A request names its cluster only by name, so the network must see to it that no node of another
+/// cluster carries it out or answers it.
 #[async_trait]
 pub trait GroupNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Asks the node at the address `node`.
@@ -204,6 +244,21 @@ pub trait GroupNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         node: &C::Node,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Result<GroupReply<C::Node>, NetworkError>;
+
+    /// Like [`ask_about_group`](Self::ask_about_group), if the id of the node is known. No other node that has got this address
+    /// may answer. The default does not check this.
+    ///
+    /// # Errors
+    /// If there was no answer from the node `target`. It is safe to ask again.
+    async fn ask_node_about_group(
+        &self,
+        target: C::NodeId,
+        node: &C::Node,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> Result<GroupReply<C::Node>, NetworkError> {
+        let _ = target;
+        self.ask_about_group(node, request).await
+    }
 }
 
 /// Answers [`GroupRequest`]s.

@@ -16,6 +16,8 @@ pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<Kept<C>>>);
 struct Kept<C: RaftTypeConfig> {
     /// The last number that was drawn.
     drawn: u128,
+    /// It stays empty. The disks of all groups share its mark that the node was set back.
+    marked: MemDisk<C>,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
     old_logs: BTreeMap<u64, u64>,
@@ -43,7 +45,7 @@ impl<C: RaftTypeConfig> MemGroups<C> {
     /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
     pub fn new(seed: u64) -> Self {
         let (records, stores, old_logs) = Default::default();
-        let kept = Kept { drawn: u128::from(seed) << 64, records, stores, old_logs };
+        let kept = Kept { drawn: u128::from(seed) << 64, marked: MemDisk::new(), records, stores, old_logs };
         Self(Arc::new(Mutex::new(kept)))
     }
 
@@ -57,12 +59,18 @@ impl<C: RaftTypeConfig> MemGroups<C> {
         self.lock().old_logs.insert(group, bytes);
     }
 
+    /// For tests: from now on, the stores count as [set back](GroupStore::is_set_back).
+    pub fn set_back(&self) {
+        self.lock().marked.set_back();
+    }
+
     fn lock(&self) -> MutexGuard<'_, Kept<C>> {
         self.0.lock().expect("no code panics while it holds the groups")
     }
 
     fn of_group(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
-        self.lock().stores.entry(group).or_default().clone()
+        let Kept { marked, stores, .. } = &mut *self.lock();
+        stores.entry(group).or_insert_with(|| (marked.another_group(), MemSnapshots::default())).clone()
     }
 }
 
@@ -102,5 +110,19 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
 
     fn old_logs(&self) -> BTreeMap<u64, u64> {
         self.lock().old_logs.clone()
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.lock().marked.open().is_set_back()
+    }
+
+    fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
+        let kept = self.lock();
+        Ok(kept
+            .stores
+            .iter()
+            .filter(|(_, (disk, _))| disk.log_bytes() > 0)
+            .map(|(group, _)| *group)
+            .collect())
     }
 }

@@ -300,6 +300,19 @@ impl<C: RaftTypeConfig> GroupNetwork<C> for MemNetworkFactory<C> {
             _ => Err(gone(format!("{node:?}"))),
         }
     }
+
+    async fn ask_node_about_group(
+        &self,
+        target: C::NodeId,
+        node: &C::Node,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> Result<GroupReply<C::Node>, NetworkError> {
+        let found = self.shared.lock().group_servers.get(node).map(|(id, _)| *id);
+        if found != Some(target) {
+            return Err(gone(target));
+        }
+        self.ask_about_group(node, request).await
+    }
 }
 
 /// The replicas of one node, in the router.
