@@ -71,10 +71,7 @@ pub(crate) fn judge_peer<NID: NodeId>(
     let lasting = |reason: String| Err(Refusal { reason, lasting: true });
     let for_now = |reason: &str| Err(Refusal { reason: reason.to_owned(), lasting: false });
     if hello.cluster_name != me.cluster_name {
-        return lasting(format!(
-            "it belongs to the cluster {:?}, and you to {:?}: give every node of a cluster the same name",
-            me.cluster_name, hello.cluster_name
-        ));
+        return lasting(other_name(&me.cluster_name, &hello.cluster_name));
     }
     if hello.to != me.replica.node_id {
         return lasting(format!(
@@ -105,6 +102,13 @@ pub(crate) fn judge_peer<NID: NodeId>(
         _ if !running => for_now("it is starting"),
         _ => Ok(hello.from),
     }
+}
+
+/// The reason to refuse a node whose cluster has another name.
+pub(crate) fn other_name(mine: &str, theirs: &str) -> String {
+    format!(
+        "it belongs to the cluster {mine:?}, and you to {theirs:?}: give every node of a cluster the same name"
+    )
 }
 
 /// The answer to a hello, as the client understands it.

@@ -6,6 +6,7 @@
 //! - [`frame`]: the format of a message on a stream, and its decoder.
 //! - `wire`: the payloads of the frames. `handshake`: which nodes may exchange messages. `snapshot_content`: which
 //!   frames make a snapshot. `body`: frames as an HTTP body, and back.
+//! - `addressing`: for whom a question about a group is meant.
 //! - `repair`: how a node asks for what is damaged on its own disk.
 //! - `transfers`: the limits for snapshots, and how far each of them is.
 //! - `client`: [`HttpNetwork`], and the three connections to each peer.
@@ -42,6 +43,10 @@
 //! `x-raft-wire-version` of request and answer states the version. All paths that do not begin with `/raft/` belong to
 //! the application.
 //!
+//! A request to `/raft/group` names the cluster in the header `x-raft-cluster-id`, and the node that is meant in
+//! `x-raft-node-id`, if the sender knows more than its address. Any other node does nothing, and answers with the status 421. The
+//! answer names the node that gives it in the same headers. Release 0.2.0 sends neither, and gets only answers that it can decode.
+//!
 //! Every request between nodes, and its answer, has the header `x-raft-cluster-version-known`: the newest version of a
 //! cluster that the program understands. Release 0.1.0 does not send it, and is refused if its cluster has a later
 //! version.
@@ -51,6 +56,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Sockets are not simulated: this crate runs on tokio's clock and tasks directly, and simulations use another network.
 
+mod addressing;
 mod body;
 mod client;
 pub mod frame;

@@ -43,6 +43,7 @@ use openraft_engine::{BasicNode, ClusterVersion, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::addressing::Named;
 use crate::lock;
 use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Tls;
@@ -259,18 +260,33 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.shared.traffic.clone()
     }
 
-    /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`).
+    /// Asks a node of this cluster about a group: `target`, or without it any node that has this address.
+    async fn ask_in_cluster(
+        &self,
+        target: Option<C::NodeId>,
+        node: &C::Node,
+        request: &GroupRequest<C::NodeId, C::Node>,
+    ) -> Result<GroupReply<C::Node>, NetworkError> {
+        let address = (self.shared.address)(node);
+        let name = target.map_or_else(|| address.clone(), |target| describe(&target, &address));
+        let meant = Named::new(self.shared.identity.identity().cluster_id, target);
+        self.ask((GROUP_PATH, "change a group of"), &name, &address, request, Some(meant)).await
+    }
+
+    /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`). The latter names the node that is
+    /// `meant`, and its connection is kept for the next one.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         (path, what): (&'static str, &str),
         target: &str,
         address: &str,
         request: &Q,
-        connections: Option<&Connections>,
+        meant: Option<Named>,
     ) -> Result<A, NetworkError> {
         let (options, body) = (&self.shared.options, wire::to_payload(request));
         let max_answer = MAX_SMALL_FRAME_BYTES as usize;
-        let request = PlainRequest { path, target, address, body, max_answer };
+        let connections = meant.is_some().then_some(&self.shared.connections);
+        let request = PlainRequest { path, target, address, body, max_answer, meant };
         let answer = request.send(self.shared.dialer(), options, options.form_timeout, connections).await?;
         codec::decode_value(&answer).map_err(|e| {
             let reason = format!("its answer to a request to {what} a cluster does not decode: {e}");
@@ -326,9 +342,16 @@ impl<C: RaftTypeConfig> GroupNetwork<C> for HttpNetwork<C> {
         node: &C::Node,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Result<GroupReply<C::Node>, NetworkError> {
-        let address = (self.shared.address)(node);
-        let connections = Some(&self.shared.connections);
-        self.ask((GROUP_PATH, "change a group of"), &address, &address, &request, connections).await
+        self.ask_in_cluster(None, node, &request).await
+    }
+
+    async fn ask_node_about_group(
+        &self,
+        target: C::NodeId,
+        node: &C::Node,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> Result<GroupReply<C::Node>, NetworkError> {
+        self.ask_in_cluster(Some(target), node, &request).await
     }
 }
 

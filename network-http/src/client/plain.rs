@@ -13,6 +13,7 @@ use openraft_engine::HumanTime;
 
 use super::connect::{self, OpenConnection};
 use crate::Dialer;
+use crate::addressing::Named;
 use crate::lock;
 use crate::options::HttpOptions;
 use crate::wire::{VERSION_HEADER, WIRE_VERSION};
@@ -26,6 +27,8 @@ pub(super) struct PlainRequest<'a> {
     pub(super) body: Vec<u8>,
     /// The most bytes of the answer.
     pub(super) max_answer: usize,
+    /// The node that must answer, if the body does not name it.
+    pub(super) meant: Option<Named>,
 }
 
 /// A connection on which no request waits.
@@ -93,13 +96,19 @@ impl PlainRequest<'_> {
     }
 
     async fn exchange(self, sender: &mut http2::SendRequest<Full<Bytes>>) -> Result<Bytes, NetworkError> {
-        let Self { path, target, address, body, max_answer } = self;
+        let Self { path, target, address, body, max_answer, meant } = self;
         let mut request = connect::post(target, address, path, Full::new(Bytes::from(body)))?;
         request.headers_mut().insert(VERSION_HEADER, WIRE_VERSION.into());
+        if let Some(meant) = &meant {
+            meant.write(request.headers_mut());
+        }
         let response = sender.send_request(request).await.map_err(|e| connect::no_node(target, &e))?;
         let status = response.status();
         if !response.headers().contains_key(VERSION_HEADER) {
             return Err(connect::another_server(target, status, path));
+        }
+        if let Some((meant, found)) = meant.zip(Named::read(response.headers())) {
+            meant.judge(&found).map_err(|reason| NetworkError::unreachable_because(target, reason))?;
         }
         let body = Limited::new(response.into_body(), max_answer)
             .collect()

@@ -179,6 +179,7 @@ impl<C: RaftTypeConfig> Route<C> {
             address: &self.address,
             body: wire::to_payload(&RepairRequest { hello, group, wanted }),
             max_answer: self.options().max_append_bytes as usize,
+            meant: None,
         };
         let answer = request.send(self.shared.dialer(), self.options(), within, None).await?;
         let answer = decode(&answer).map_err(|error| {

@@ -32,6 +32,7 @@ use super::one_task::OneTask;
 use super::places::ConnectionPlace;
 use super::requests::Requests;
 use super::{Node, Phase, peer_stream, reached};
+use crate::addressing::Named;
 use crate::body::FrameBody;
 use crate::frame::Kind;
 use crate::handshake::{self, Refusal};
@@ -304,6 +305,7 @@ async fn serve_peer<C: RaftTypeConfig>(
     origin: Arc<Origin>,
 ) -> http::Result<Response<FrameBody>> {
     let resumes = request.headers().contains_key(RESUME_HEADER);
+    let mut answered_by = None;
     let body = if request.method() != Method::POST {
         Err((StatusCode::METHOD_NOT_ALLOWED, "only nodes use this path, by POST\n".to_owned()))
     } else if let Some(words) = other_version(&request) {
@@ -338,19 +340,26 @@ async fn serve_peer<C: RaftTypeConfig>(
             Err(error) => Err(error),
         }
     } else if request.uri().path() == GROUP_PATH {
-        let known = wire::known_version(request.headers());
+        let (known, meant) = (wire::known_version(request.headers()), Named::read(request.headers()));
         let request: Result<GroupRequest<C::NodeId, C::Node>, _> =
             read(request.into_body(), &node, "change").await;
-        let cluster = node.raft.version().unwrap_or(ClusterVersion::FIRST);
         match request {
             Ok(request) => {
-                let verdict = handshake::judge_version(known, cluster)
-                    .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
-                Ok(answer(&match (verdict, node.raft.group_server()) {
-                    (Ok(()), Some(groups)) => groups.answer(request).await,
-                    (Ok(()), None) => GroupReply::NotNow { reason: "this node has no groups yet".to_owned() },
-                    (Err(Refusal { reason, .. }), _) => GroupReply::Refused { reason },
-                }))
+                let me = node.identity.identity();
+                let verdict = meant.as_ref().map_or(Ok(()), |meant| meant.judge(&Named::of(&me)));
+                match verdict {
+                    // The address is a mistake, and no node that moves will mend it. The node that asks may give up.
+                    Err(_) if request.cluster_name != me.cluster_name => {
+                        let reason = handshake::other_name(&me.cluster_name, &request.cluster_name);
+                        Ok(answer(&GroupReply::<C::Node>::Refused { reason }))
+                    }
+                    Err(reason) => Err((StatusCode::MISDIRECTED_REQUEST, reason)),
+                    Ok(()) => {
+                        answered_by = Some(Named::of(&me));
+                        let reply = about_group(&node, &origin, known, request).await;
+                        Ok(answer(&if meant.is_some() { reply } else { reply.for_release_0_2() }))
+                    }
+                }
             }
             Err(error) => Err(error),
         }
@@ -372,7 +381,27 @@ async fn serve_peer<C: RaftTypeConfig>(
     if resumes {
         response = response.header(RESUME_HEADER, 1);
     }
+    if let Some((me, headers)) = answered_by.zip(response.headers_mut()) {
+        me.write(headers);
+    }
     response.header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0).body(body)
+}
+
+/// The answer to a question about a group that is meant for this node.
+async fn about_group<C: RaftTypeConfig>(
+    node: &Node<C>,
+    origin: &Origin,
+    known: ClusterVersion,
+    request: GroupRequest<C::NodeId, C::Node>,
+) -> GroupReply<C::Node> {
+    let cluster = node.raft.version().unwrap_or(ClusterVersion::FIRST);
+    let verdict = handshake::judge_version(known, cluster)
+        .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
+    match (verdict, node.raft.group_server()) {
+        (Ok(()), Some(groups)) => groups.answer(request).await,
+        (Ok(()), None) => GroupReply::NotNow { reason: "this node has no groups yet".to_owned() },
+        (Err(Refusal { reason, .. }), _) => GroupReply::Refused { reason },
+    }
 }
 
 /// The answer to a node that asks for what is damaged on its disk. It must be a peer, as if it had opened a stream.

@@ -2,15 +2,22 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::join_all;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 use openraft_adapters::{
-    AppendEntriesRequest, AppendStream, GroupNetwork, GroupQuestion, GroupRequest, NetworkError, RaftNetwork,
-    RaftNetworkFactory,
+    AppendEntriesRequest, AppendStream, GroupNetwork, GroupQuestion, GroupReply, GroupRequest, GroupServer,
+    MailboxMap, NetworkError, RaftNetwork, RaftNetworkFactory, codec,
 };
-use openraft_engine::{BasicNode, Replica, StoreId};
-use openraft_network_http::{HttpNetwork, HttpOptions};
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
+use openraft_network_http::{HttpNetwork, HttpOptions, KNOWN_VERSION_HEADER, WIRE_VERSION};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -192,4 +199,85 @@ async fn only_the_first_group_has_the_store_of_the_directory() {
     assert_eq!(*core.appends.lock().unwrap(), [1]);
     soon(networks[0].append(of_another_store(), LONG)).await.unwrap_err();
     assert!(node.raft.appends.lock().unwrap().is_empty());
+}
+
+/// Counts the questions that reach it, and answers that the group has ended.
+#[derive(Default)]
+struct Desk(AtomicUsize);
+
+const ENDED: GroupReply<BasicNode> = GroupReply::Ended { group_id: ClusterId(9) };
+
+#[async_trait]
+impl GroupServer<T> for Desk {
+    async fn answer(&self, _: GroupRequest<u64, BasicNode>) -> GroupReply<BasicNode> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        ENDED
+    }
+}
+
+async fn node_with_desk() -> (TestNode, Arc<Desk>) {
+    let (node, desk) = (fake::node(2).await, Arc::<Desk>::default());
+    node.cores.answer_by(desk.clone());
+    (node, desk)
+}
+
+fn still_member(cluster_name: &str) -> GroupRequest<u64, BasicNode> {
+    let (cluster_name, question) = (cluster_name.to_owned(), GroupQuestion::StillMember);
+    GroupRequest { group: 7, group_id: Some(ClusterId(9)), from: replica(1), cluster_name, question }
+}
+
+#[tokio::test]
+async fn a_question_about_a_group_reaches_only_the_node_of_this_cluster_that_is_meant() {
+    let (node, desk) = node_with_desk().await;
+    let (me, address) = (identity(1), BasicNode::new(node.addr.to_string()));
+    let network = HttpNetwork::<T>::new(me.clone(), HttpOptions::default());
+    let error = soon(network.ask_node_about_group(3, &address, still_member("test"))).await.unwrap_err();
+    assert!(error.to_string().contains("belongs to another node"), "{error}");
+    me.0.lock().unwrap().cluster_id = Some(ClusterId(43));
+    let error = soon(network.ask_about_group(&address, still_member("test"))).await.unwrap_err();
+    assert!(error.to_string().contains("a node of another cluster"), "{error}");
+    let reply = soon(network.ask_about_group(&address, still_member("shop"))).await.unwrap();
+    assert!(
+        matches!(&reply, GroupReply::Refused { reason } if reason.contains("the same name")),
+        "{reply:?}"
+    );
+    assert_eq!(desk.0.load(Ordering::SeqCst), 0);
+
+    me.0.lock().unwrap().cluster_id = Some(ClusterId(42));
+    assert_eq!(soon(network.ask_node_about_group(2, &address, still_member("test"))).await.unwrap(), ENDED);
+    assert_eq!(soon(network.ask_about_group(&address, still_member("test"))).await.unwrap(), ENDED);
+}
+
+#[tokio::test]
+async fn a_node_of_release_0_2_0_names_no_cluster_and_gets_an_answer_that_it_can_decode() {
+    let (node, _) = node_with_desk().await;
+    let body = Full::new(Bytes::from(codec::encode_value(&still_member("test"))));
+    let request = Request::post(format!("http://{}/raft/group", node.addr))
+        .header("x-raft-wire-version", WIRE_VERSION)
+        .header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0);
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    let response = soon(client.request(request.body(body).unwrap())).await.unwrap();
+    let answer = response.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(codec::decode_value(&answer), Ok(GroupReply::<BasicNode>::Destroyed));
+}
+
+#[tokio::test]
+async fn an_answer_about_a_group_counts_unless_it_names_another_cluster() {
+    for (named, counts) in [(None, true), (Some(ClusterId(42)), true), (Some(ClusterId(43)), false)] {
+        let answer = move || async move {
+            let mut response = Response::builder().header("x-raft-wire-version", WIRE_VERSION);
+            if let Some(named) = named {
+                response = response.header("x-raft-cluster-id", named.to_string());
+            }
+            response
+                .body(axum::body::Body::from(codec::encode_value(&GroupReply::<BasicNode>::NoMember)))
+                .unwrap()
+        };
+        let listener = listener().await;
+        let address = BasicNode::new(listener.local_addr().unwrap().to_string());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+        let network = HttpNetwork::<T>::new(identity(1), HttpOptions::default());
+        let reply = soon(network.ask_about_group(&address, still_member("test"))).await;
+        assert_eq!(reply.is_ok(), counts, "{named:?}: {reply:?}");
+    }
 }

@@ -1,0 +1,114 @@
+//! For whom a question about a group is meant, and who has answered it. Without I/O.
+//!
+//! These questions have no handshake, and their bodies name the cluster only by its name. So two headers carry the ids. In a
+//! request they name the node that is meant, and in an answer the node that gives it. Release 0.2.0 neither sends nor reads them.
+
+use http::{HeaderMap, HeaderValue};
+use openraft_adapters::Identity;
+use openraft_engine::{ClusterId, NodeId};
+
+use crate::wire;
+
+/// The id of the cluster, or [`NO_CLUSTER`].
+const CLUSTER_HEADER: &str = "x-raft-cluster-id";
+/// The encoded id of the node, in hexadecimal digits. A request lacks it if its sender knows only an address.
+const NODE_HEADER: &str = "x-raft-node-id";
+/// The node has not formed or joined a cluster yet.
+const NO_CLUSTER: &str = "none";
+
+/// A node of a cluster, as the headers name it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Named {
+    cluster: HeaderValue,
+    node: Option<HeaderValue>,
+}
+
+impl Named {
+    /// The node `node_id` of the cluster, or any node of it.
+    pub(crate) fn new<NID: NodeId>(cluster_id: Option<ClusterId>, node_id: Option<NID>) -> Self {
+        let value = |text: String| HeaderValue::try_from(text).expect("letters and digits are a header");
+        let digits = |id| wire::to_payload(&id).iter().map(|byte| format!("{byte:02x}")).collect();
+        let cluster = value(cluster_id.map_or_else(|| NO_CLUSTER.to_owned(), |id| id.to_string()));
+        Self { cluster, node: node_id.map(digits).map(value) }
+    }
+
+    /// The node that has this identity.
+    pub(crate) fn of<NID: NodeId>(identity: &Identity<NID>) -> Self {
+        Self::new(identity.cluster_id, Some(identity.replica.node_id))
+    }
+
+    /// The node that these headers name. `None` if they come from release 0.2.0.
+    pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
+        Some(Self { cluster: headers.get(CLUSTER_HEADER)?.clone(), node: headers.get(NODE_HEADER).cloned() })
+    }
+
+    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+        headers.insert(CLUSTER_HEADER, self.cluster.clone());
+        if let Some(node) = &self.node {
+            headers.insert(NODE_HEADER, node.clone());
+        }
+    }
+
+    /// Decides whether `found` is the node that this one means.
+    ///
+    /// # Errors
+    /// The reason for the node that asks, if it is not.
+    pub(crate) fn judge(&self, found: &Self) -> Result<(), String> {
+        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+        if self.cluster == NO_CLUSTER {
+            Err("you are not in a cluster yet".to_owned())
+        } else if found.cluster == NO_CLUSTER {
+            Err("it is not in a cluster yet".to_owned())
+        } else if self.cluster != found.cluster {
+            let (theirs, yours) = (text(&found.cluster), text(&self.cluster));
+            Err(format!(
+                "it is in the cluster {theirs}, and you in {yours}: the address you have belongs to a node of another cluster"
+            ))
+        } else if self.node.is_some() && self.node != found.node {
+            Err("the address you have belongs to another node of this cluster".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(cluster: Option<u128>, node: Option<u64>) -> Named {
+        let mut headers = HeaderMap::new();
+        Named::new(cluster.map(ClusterId), node).write(&mut headers);
+        Named::read(&headers).unwrap()
+    }
+
+    #[test]
+    fn only_the_node_that_is_meant_passes() {
+        let table = [
+            ((Some(5), Some(2)), (Some(5), Some(2)), None),
+            ((Some(5), None), (Some(5), Some(2)), None),
+            ((Some(5), Some(3)), (Some(5), Some(2)), Some("another node")),
+            ((Some(5), Some(2)), (Some(5), None), Some("another node")),
+            ((Some(6), Some(2)), (Some(5), Some(2)), Some("another cluster")),
+            ((Some(6), None), (Some(5), Some(2)), Some("another cluster")),
+            ((Some(5), Some(2)), (None, Some(2)), Some("it is not in a cluster")),
+            ((None, Some(2)), (None, Some(2)), Some("you are not in a cluster")),
+        ];
+        for (meant, found, words) in table {
+            match (named(meant.0, meant.1).judge(&named(found.0, found.1)), words) {
+                (Ok(()), None) => {}
+                (Err(reason), Some(words)) if reason.contains(words) => {}
+                (verdict, _) => panic!("{meant:?} and {found:?} give {verdict:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn the_headers_keep_their_form() {
+        let mut headers = HeaderMap::new();
+        assert_eq!(Named::read(&headers), None);
+        Named::new(Some(ClusterId(0xab)), Some(300_u64)).write(&mut headers);
+        assert_eq!(headers["x-raft-cluster-id"], "000000000000000000000000000000ab");
+        assert_eq!(headers["x-raft-node-id"], "ac02");
+    }
+}
