@@ -1,35 +1,31 @@
 //! `Arrival`: how a replica becomes a member of its group, and learns the group's id.
 //!
 //! It asks the members until one answers that it was admitted. The log may come before that answer, and everybody who could give
-//! it may leave the group. So a replica that leads without knowing the id asks the members that there are now. If none of them
-//! knows it either, the leader draws another one.
+//! it may leave the group. Then a committed entry that admits the replica takes the place of the answer, if its requests have named
+//! the group. If they have not, and the replica comes to lead, it asks the members that there are now. If none of them knows the id
+//! either, it draws another one.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::{FutureExt, join_all, select};
 use openraft_adapters::{
-    GroupQuestion, GroupReply, GroupRequest, GroupStore, IdentityStore, RaftTypeConfig, StorageError,
+    GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, StorageError,
 };
+use openraft_core::RaftMetrics;
 use openraft_core::join::Joining;
-use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::ClusterId;
 
+use crate::asker::Asker;
 use crate::identity::GroupIdentity;
 use crate::replica::Standing;
-use crate::requests::Asker;
-
-/// How long a member may take to answer, and the pause before the members are asked again.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+use crate::requests::ANSWER_WITHIN;
 
 /// A replica that asks to be admitted.
 pub(crate) struct Arrival<C: RaftTypeConfig> {
     pub(crate) joining: Joining<C>,
     pub(crate) asker: Asker<C>,
-    pub(crate) raft: Raft<C>,
     pub(crate) identity: Arc<GroupIdentity<C>>,
-    pub(crate) store: Arc<dyn GroupStore<C>>,
     /// The address of this node.
     pub(crate) address: C::Node,
 }
@@ -46,11 +42,11 @@ impl<C: RaftTypeConfig> Arrival<C> {
             let joined = self.joining.join(&self.asker, &self.asker.env).await;
             joined.map(drop).map_err(|error| error.to_string())
         };
-        let led = async { self.settle_as_leader().await.map_err(|error| error.to_string()) };
-        match select(pin!(joined), pin!(led)).await.factor_first().0 {
+        let settled = async { self.settle_by_log().await.map_err(|error| error.to_string()) };
+        match select(pin!(joined), pin!(settled)).await.factor_first().0 {
             Ok(()) => {
                 // The log comes from the leader, and the membership with it. An error is the replica's end.
-                let mut metrics = self.raft.metrics();
+                let mut metrics = self.asker.raft.metrics();
                 let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
                 Standing::Member
             }
@@ -58,18 +54,28 @@ impl<C: RaftTypeConfig> Arrival<C> {
         }
     }
 
-    async fn settle_as_leader(&self) -> Result<(), StorageError> {
-        let mut metrics = self.raft.metrics();
+    /// Records the id of the group without an answer to the requests.
+    async fn settle_by_log(&self) -> Result<(), StorageError> {
+        let (me, named) = (self.identity.replica(), &self.asker.asked.group_id);
+        let is_admitted = |metrics: &RaftMetrics<C>| {
+            metrics.membership.membership.knows(&me) && metrics.membership.log_id <= metrics.committed
+        };
+        let can_settle =
+            |metrics: &RaftMetrics<C>| leads(metrics) || named.get().is_some() && is_admitted(metrics);
+        let mut metrics = self.asker.raft.metrics();
         loop {
-            let Ok(others) = metrics.wait_for(leads).await.map(|metrics| {
+            let Ok(others) = metrics.wait_for(can_settle).await.map(|metrics| {
                 let nodes = metrics.membership.membership.nodes().iter();
                 let others = nodes.filter(|(id, _)| **id != metrics.id);
-                others.map(|(_, member)| member.node.clone()).collect::<Vec<_>>()
+                others.map(|(id, member)| (*id, member.node.clone())).collect::<Vec<_>>()
             }) else {
                 // The replica has stopped. Who stops it aborts this task.
                 return std::future::pending().await;
             };
-            let answers = join_all(others.iter().map(|other| self.ask(other).boxed())).await;
+            if let Some(named) = named.get() {
+                return self.identity.record_cluster(*named).await;
+            }
+            let answers = join_all(others.iter().map(|(id, other)| self.ask(*id, other).boxed())).await;
             let known = answers.iter().find_map(|answer| match answer {
                 Some(GroupReply::Done { group_id }) => Some(*group_id),
                 _ => None,
@@ -79,13 +85,13 @@ impl<C: RaftTypeConfig> Arrival<C> {
             }
             let unknown = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
             if unknown && leads(&metrics.borrow()) {
-                return self.identity.record_cluster(ClusterId(self.store.draw()?)).await;
+                return self.identity.record_cluster(ClusterId(self.asker.store.draw()?)).await;
             }
             self.asker.env.sleep(ANSWER_WITHIN).await;
         }
     }
 
-    async fn ask(&self, member: &C::Node) -> Option<GroupReply<C::Node>> {
+    async fn ask(&self, id: C::NodeId, member: &C::Node) -> Option<GroupReply<C::Node>> {
         let identity = self.identity.identity();
         let request = GroupRequest {
             group: self.asker.group,
@@ -94,7 +100,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
             cluster_name: identity.cluster_name,
             question: GroupQuestion::Join { node: self.address.clone(), promote: false },
         };
-        let answer = self.asker.network.ask_about_group(member, request);
+        let answer = self.asker.network.ask_node_about_group(id, member, request);
         self.asker.env.timeout(ANSWER_WITHIN, answer).await.ok()?.ok()
     }
 }

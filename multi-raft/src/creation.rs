@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
-use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig};
+use openraft_adapters::{GroupReply, RaftTypeConfig};
 use openraft_core::Raft;
-use openraft_engine::{Replica, StoreId};
 
 use crate::multi::Inner;
+use crate::requests::{ANSWER_WITHIN, Addressee, has_replica};
 use crate::{GroupError, MultiRaft, preferred_leader};
 
-/// How long a node may take to answer, and the pause before all are asked again.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The pause before all nodes are asked again.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl<C: RaftTypeConfig> MultiRaft<C> {
@@ -35,7 +34,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         mut voters: BTreeMap<C::NodeId, C::Node>,
     ) -> Result<Raft<C>, GroupError> {
         self.inner.restored(group).await?;
-        self.may_have(group)?;
+        self.inner.may_have(group)?;
         if let Some(raft) = self.group(group) {
             return Ok(raft);
         }
@@ -45,10 +44,10 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             let reason = format!("node {me} is not in the list: add it, or let it join the group");
             return Err(GroupError::Refused { group, reason });
         }
-        let others: Vec<C::Node> = voters.into_values().collect();
+        let others: Vec<_> = voters.iter().map(|(id, node)| (Some(*id), node.clone())).collect();
         let raft = loop {
             match inner.changes.until_stopped(inner.exists(group, &others)).await?? {
-                Some(true) => break self.join(group, others).await?,
+                Some(true) => break self.join(group, voters.into_values().collect()).await?,
                 Some(false) if is_first => break self.lead(group).await?,
                 _ => inner.parts.env.sleep(PAUSE).await,
             }
@@ -63,20 +62,21 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
 impl<C: RaftTypeConfig> Inner<C> {
     /// Whether one of these nodes has the group. `None` if that is not certain.
-    async fn exists(&self, group: u64, nodes: &[C::Node]) -> Result<Option<bool>, GroupError> {
-        let me = Replica { node_id: self.parts.node_id, store_id: StoreId(0) };
-        let asked = nodes.iter().map(|node| {
-            let request = self.question(group, None, me, GroupQuestion::StillMember);
-            self.parts.env.timeout(ANSWER_WITHIN, self.parts.network.ask_about_group(node, request)).boxed()
-        });
+    async fn exists(&self, group: u64, nodes: &[Addressee<C>]) -> Result<Option<bool>, GroupError> {
+        let asked: Vec<_> =
+            nodes.iter().map(|node| self.inquire(node, group, ANSWER_WITHIN).boxed()).collect();
+        let answers = join_all(asked).await;
+        // Another node may have destroyed a twin.
+        if answers.iter().flatten().any(has_replica) {
+            return Ok(Some(true));
+        }
         let mut exists = Some(false);
-        for answer in join_all(asked).await {
-            match answer.ok().and_then(Result::ok) {
+        for answer in answers {
+            match answer {
                 Some(GroupReply::NoReplica { .. }) => {}
-                Some(GroupReply::Done { .. } | GroupReply::NoMember | GroupReply::AskLeader { .. }) => {
-                    return Ok(Some(true));
+                Some(GroupReply::Ended { .. } | GroupReply::Destroyed) => {
+                    return Err(GroupError::Destroyed { group });
                 }
-                Some(GroupReply::Destroyed) => return Err(GroupError::Destroyed { group }),
                 Some(GroupReply::Refused { reason }) => return Err(GroupError::Refused { group, reason }),
                 _ => exists = None,
             }

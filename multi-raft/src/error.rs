@@ -66,6 +66,25 @@ pub enum GroupError {
     /// The node has ended.
     #[error("the node has ended")]
     Stopped,
+    /// The group is not created, because other nodes have one with this number.
+    #[error(
+        "the group {group} exists already: {reason}. Call `join` to become a member, or use another number"
+    )]
+    Exists {
+        /// The group.
+        group: u64,
+        /// How this node knows.
+        reason: String,
+    },
+    /// The store of this node has lost writes, so the node may not know which groups it has.
+    #[error(
+        "the group {group} is not changed, because the store of this node was set back: give the node a new store with \
+         `raftctl member replace`"
+    )]
+    SetBack {
+        /// The group.
+        group: u64,
+    },
 }
 
 impl GroupError {

@@ -11,22 +11,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft_adapters::{
-    GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupStage, RaftTypeConfig, ReplicaOf,
-};
-use openraft_engine::{ClusterId, Replica, Timestamp};
+use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, GroupStage, RaftTypeConfig, ReplicaOf};
+use openraft_engine::{ClusterId, Timestamp};
 
 use crate::multi::{Inner, for_each};
 use crate::replica::{Running, Standing};
+use crate::requests::{ANSWER_WITHIN, Addressee};
 
 /// How late a request to join may arrive.
 const LATE_BY: Duration = Duration::from_secs(30);
 /// After this time, the node does not try to reach the group any more.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
-/// How many replicas without a leader ask at the same time.
+/// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next numbers.
 const ASK_AT_ONCE: usize = 64;
-/// How long a member may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// A replica that has left.
 pub(crate) struct Farewell<C: RaftTypeConfig> {
@@ -34,17 +31,16 @@ pub(crate) struct Farewell<C: RaftTypeConfig> {
     group_id: Option<ClusterId>,
     replica: ReplicaOf<C>,
     /// The members that it knew.
-    members: Vec<C::Node>,
+    members: Vec<Addressee<C>>,
     /// When it last asked to join.
     asked_at: Timestamp,
 }
 
 impl<C: RaftTypeConfig> Farewell<C> {
     /// `None` if the replica has never asked to join since this process was started.
-    pub(crate) fn of(running: &Running<C>, record: &GroupRecord<C::Node>) -> Option<Self> {
-        let replica = Replica { store_id: record.store_id, ..running.raft.replica() };
-        let (group, members) = (running.group, running.others());
-        Some(Self { group, group_id: record.group_id, replica, members, asked_at: running.asked_at()? })
+    pub(crate) fn of(running: &Running<C>) -> Option<Self> {
+        let (group, replica, members) = (running.group, running.raft.replica(), running.others());
+        Some(Self { group, group_id: running.group_id(), replica, members, asked_at: running.asked_at()? })
     }
 }
 
@@ -89,13 +85,20 @@ impl<C: RaftTypeConfig> Inner<C> {
         doubted.extend(&self.survey().leaderless);
         let mut asking = self.replicas(&Vec::from_iter(doubted));
         asking.retain(|running| running.standing() == Standing::Member);
+        let last = self.lock().asked_last;
+        let next = asking.partition_point(|running| running.group <= last);
+        asking.rotate_left(next);
         asking.truncate(ASK_AT_ONCE);
+        self.lock().asked_last = asking.last().map_or(last, |running| running.group);
         for_each(asking, |running| async move {
             let (group, group_id) = (running.group, running.identity.record().group_id);
             let admitted = running.admitted();
             let request = self.question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);
             match self.ask_members(running.others(), request).await {
-                Some(GroupReply::Destroyed) => drop(self.note_destroyed(group, group_id).await),
+                // After an error it still has no leader, and asks again.
+                Some(GroupReply::Ended { group_id }) => {
+                    drop(self.note_destroyed(group, group_id, None).await)
+                }
                 Some(GroupReply::NoMember) => {
                     self.remove_excluded(&running, GroupStage::Removed, admitted).await
                 }
@@ -105,33 +108,22 @@ impl<C: RaftTypeConfig> Inner<C> {
         .await;
     }
 
-    pub(crate) fn question(
-        &self,
-        group: u64,
-        group_id: Option<ClusterId>,
-        from: ReplicaOf<C>,
-        question: GroupQuestion<C::Node>,
-    ) -> GroupRequest<C::NodeId, C::Node> {
-        GroupRequest { group, group_id, from, cluster_name: self.parts.cluster_name.clone(), question }
-    }
-
-    /// Returns the answer of the leader, or of a node that knows the end of the group.
+    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none: that node may have another
+    /// group with this number.
     async fn ask_members(
         &self,
-        mut members: Vec<C::Node>,
+        mut members: Vec<Addressee<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
         for at in 0.. {
             let Some(member) = members.get(at) else { break };
-            let asked = self.parts.network.ask_about_group(member, request.clone());
-            match self.parts.env.timeout(ANSWER_WITHIN, asked).await {
-                Ok(Ok(GroupReply::AskLeader { node })) if !members.contains(&node) => members.push(node),
-                Ok(Ok(
-                    reply @ (GroupReply::Done { .. }
-                    | GroupReply::Destroyed
-                    | GroupReply::NoMember
-                    | GroupReply::Refused { .. }),
-                )) => return Some(reply),
+            match self.ask(member, request.clone(), ANSWER_WITHIN).await {
+                Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {
+                    members.push((None, node));
+                }
+                Ok(reply @ (GroupReply::Done { .. } | GroupReply::Ended { .. } | GroupReply::NoMember)) => {
+                    return Some(reply);
+                }
                 _ => {}
             }
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    GroupRecord, GroupStore, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
+    GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
 };
 use openraft_engine::{ClusterId, Replica};
 
@@ -36,6 +36,18 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         self.lock().clone()
     }
 
+    /// Records that the replica has created its group, so that an empty log is a loss from now on.
+    pub(crate) async fn record_founded(&self) -> Result<(), StorageError> {
+        let stage = GroupStage::Joined { members: Vec::new(), promote: true };
+        self.replace(GroupRecord { stage, ..self.record() }).await
+    }
+
+    async fn replace(&self, record: GroupRecord<C::Node>) -> Result<(), StorageError> {
+        self.store.record(self.group, Some(record.clone())).await?;
+        *self.lock() = record;
+        Ok(())
+    }
+
     pub(crate) fn replica(&self) -> ReplicaOf<C> {
         Replica { node_id: self.node_id, store_id: self.lock().store_id }
     }
@@ -65,9 +77,6 @@ impl<C: RaftTypeConfig> IdentityStore<C> for GroupIdentity<C> {
             }
             None => {}
         }
-        let record = GroupRecord { group_id: Some(group_id), ..record };
-        self.store.record(self.group, Some(record.clone())).await?;
-        *self.lock() = record;
-        Ok(())
+        self.replace(GroupRecord { group_id: Some(group_id), ..record }).await
     }
 }

@@ -57,9 +57,16 @@
 //!   bring back what was removed.
 //! - **Each replica has a store id of its own,** drawn when it is created. Votes and acknowledgements count only from the
 //!   store that the group's membership names. So a replica that was removed and created again is not taken for the old one.
-//! - **A group has a random id.** If two nodes create groups with the same number, their replicas refuse each other.
-//! - **A replica that learns of its removal is removed with its data.** It may join again, as a new replica.
-//! - The number of a group that was destroyed is refused from then on by all nodes that had a replica.
+//! - **A group is known by its random id.** Two groups may have the same number, although [`MultiRaft::lead`] tries to prevent it.
+//!   Their replicas refuse each other, and what is said of one changes nothing in the other.
+//! - **A replica that learns of its removal is removed with its data.** It believes this only from a committed entry, or from a
+//!   leader that a quorum has confirmed. It may join again, as a new replica.
+//! - The number of a group that was destroyed is refused from then on by all nodes that had a replica. They believe in the end only
+//!   if the message names the id of the group. The answers of release 0.2.0 do not.
+//! - **A group is created only by a call,** never by a start. If its log is gone, or the record that belongs to a log, the replica is
+//!   listed as failed, and nothing is overwritten.
+//! - A node whose store [was set back](openraft_adapters::GroupStore::is_set_back) creates and removes no replica, and answers no
+//!   question about groups.
 //!
 //! # Idle groups
 //!
@@ -72,29 +79,37 @@
 //!
 //! # Layout
 //!
-//! - `multi`: [`MultiRaft`] and its calls. `creation`: a new group from a list of nodes.
-//! - `replica`: one running replica. `arrival`: how it becomes a member. `identity`: what is stored of it.
+//! - `multi`: [`MultiRaft`] and its calls. `founding`: a new group, if no other node has it. `creation`: the same from a list of nodes.
+//! - `records`: creates, starts and removes replicas, and keeps their records in step with their data.
+//! - `replica`: one running replica. `arrival`: how it becomes a member. `asker`: its requests for that. `identity`: what is stored
+//!   of it.
 //! - `restoring`: starts replicas that have lost their snapshot.
 //! - `changes`: which groups are being created, left or destroyed.
-//! - `requests`: how a node asks others to join, to leave and to destroy a group, and how it answers.
+//! - `requests`: how a node asks others about a group. `desk`: how it answers.
+//! - `ends`: destroys a group, and tells its former members.
 //! - `idle_logs`: lets idle groups take a snapshot and purge their logs.
 //! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
 //! - [`place`]: which nodes should have which groups.
 //! - `survey`: which groups need which upkeep.
 //! - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
 //! - `farewell`: what a node asks the members of a group with which it has lost touch.
-//! - `upkeep`: removes replicas that were removed from their group, and tells others of destroyed groups.
+//! - `upkeep`: the round in which the node looks after all this, and removes replicas that were removed from their group.
 
 mod arrival;
+mod asker;
 mod changes;
 mod creation;
+mod desk;
+mod ends;
 mod error;
 mod farewell;
+mod founding;
 mod identity;
 mod idle_logs;
 mod leaders;
 mod multi;
 mod placement;
+mod records;
 mod replica;
 mod requests;
 mod restoring;

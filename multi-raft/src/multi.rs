@@ -1,6 +1,6 @@
 //! `MultiRaft`: the groups of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -9,17 +9,17 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, stream};
 use litemap::LiteMap;
 use openraft_adapters::{
-    Env, GroupNetwork, GroupQuestion, GroupRecord, GroupStage, GroupStore, LogIdOf, MailboxMap,
-    RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, SnapshotStore, StorageError,
+    Env, GroupNetwork, GroupQuestion, GroupRecord, GroupStage, GroupStore, MailboxMap, RaftNetworkFactory,
+    RaftStateMachine, RaftTypeConfig, SnapshotStore,
 };
 use openraft_core::{Config, Raft, SharedBudget, Sleepers};
-use openraft_engine::{ClusterId, ClusterVersion, StoreId};
+use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 use tokio::sync::{oneshot, watch};
 
 use crate::changes::Changes;
+use crate::desk::Desk;
 use crate::farewell::Farewell;
 use crate::replica::{Arriving, Running, Standing};
-use crate::requests::Desk;
 use crate::survey::Survey;
 use crate::{GroupError, MultiError, stuck_disk, upkeep};
 
@@ -74,6 +74,10 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Returns the version that the cluster of nodes has now. The groups follow it, some seconds later. So one order of an operator
     /// raises all. Default: always the first version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
+    /// Returns the nodes of the cluster, or `None` while this node does not know them yet. [`MultiRaft::lead`] asks them before it
+    /// creates a group. Default: no nodes, so that `lead` takes every group for new of which this node has no replica.
+    #[allow(clippy::type_complexity)]
+    pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,
     /// With this, a leader checks that a node answers at its address before it writes the address into the membership. The
@@ -109,6 +113,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             heartbeats_per_second: Sleepers::HEARTBEATS_PER_SECOND,
             spread_leaders: false,
             version: Arc::new(|| ClusterVersion::FIRST),
+            members: Arc::new(|| Some(BTreeMap::new())),
             env: Env::tokio(),
             probe: None,
         }
@@ -199,6 +204,8 @@ pub(crate) struct Inner<C: RaftTypeConfig> {
     pub(crate) parts: MultiParts<C>,
     /// A random number, by which other nodes notice that this process has started again.
     pub(crate) process: u128,
+    /// When the groups were started.
+    pub(crate) started: Timestamp,
     pub(crate) changes: Changes,
     /// The groups that have nothing to do.
     pub(crate) sleepers: Sleepers,
@@ -218,6 +225,16 @@ pub(crate) struct Groups<C: RaftTypeConfig> {
     pub(crate) restoring: BTreeMap<u64, GroupRecord<C::Node>>,
     /// The records of groups that were destroyed.
     pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
+    /// The records that the start has found of replicas whose data must go. It may not be gone yet.
+    pub(crate) leftovers: BTreeMap<u64, GroupRecord<C::Node>>,
+    /// The ids of the groups of which this node was a member, and is none now.
+    pub(crate) former: BTreeMap<u64, ClusterId>,
+    /// The groups that this node is about to create.
+    pub(crate) founding: BTreeSet<u64>,
+    /// The nodes that have lately not said whether they have a new group, and until when they count as silent.
+    pub(crate) silent: BTreeMap<C::NodeId, Timestamp>,
+    /// The last group without a leader that has asked whether it is still a member.
+    pub(crate) asked_last: u64,
     /// Replicas that have left lately.
     pub(crate) left: Vec<Farewell<C>>,
     /// How often `running` has changed.
@@ -245,6 +262,24 @@ impl<C: RaftTypeConfig> Inner<C> {
         Duration::from_millis(self.parts.config.write_timeout_ms)
     }
 
+    /// Fails if this number can have no running replica here.
+    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
+        let groups = self.lock();
+        match group {
+            OWN_GROUP => Err(GroupError::Reserved),
+            _ if groups.destroyed.contains_key(&group) => Err(GroupError::Destroyed { group }),
+            _ => match groups.failed.get(&group) {
+                Some(reason) => Err(GroupError::Failed { group, reason: reason.clone() }),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Fails if no replica may be created or removed on this node.
+    pub(crate) fn may_change(&self, group: u64) -> Result<(), GroupError> {
+        if self.parts.store.is_set_back() { Err(GroupError::SetBack { group }) } else { Ok(()) }
+    }
+
     /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other call changes the
     /// group meanwhile.
     pub(crate) async fn carry_out<T: Send + 'static>(
@@ -252,6 +287,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         group: u64,
         work: impl Future<Output = Result<T, GroupError>> + Send + 'static,
     ) -> Result<T, GroupError> {
+        self.may_change(group)?;
         let change = self.changes.begin(group)?;
         let (tell, told) = oneshot::channel();
         self.parts.env.spawn("group-change", async move {
@@ -281,142 +317,6 @@ impl<C: RaftTypeConfig> Inner<C> {
         };
         self.carry_out(group, work).await
     }
-
-    /// Starts a replica that was stopped.
-    pub(crate) async fn start_again(
-        &self,
-        group: u64,
-        record: GroupRecord<C::Node>,
-    ) -> Result<(), GroupError> {
-        self.run(group, record).await.map(drop)
-    }
-
-    /// Starts a replica and remembers it, or the reason why it did not start.
-    pub(crate) async fn run(
-        &self,
-        group: u64,
-        record: GroupRecord<C::Node>,
-    ) -> Result<Arc<Running<C>>, GroupError> {
-        if self.changes.are_stopped() {
-            return Err(GroupError::Stopped);
-        }
-        let started = self.start_replica(group, record).await;
-        let mut groups = self.lock();
-        match &started {
-            Ok(running) => {
-                groups.failed.remove(&group);
-                groups.restoring.remove(&group);
-                groups.running.insert(group, running.clone());
-                groups.starts_and_stops += 1;
-            }
-            Err(error) => {
-                self.parts.mailboxes.close(group);
-                tracing::error!(group, %error, "a replica cannot start; the other replicas are not affected");
-                let reason = match error {
-                    GroupError::Failed { reason, .. } => reason.clone(),
-                    other => other.to_string(),
-                };
-                groups.failed.insert(group, reason);
-            }
-        }
-        started
-    }
-
-    /// Creates a replica with an empty log.
-    async fn create(
-        &self,
-        group: u64,
-        group_id: Option<ClusterId>,
-        stage: GroupStage<C::Node>,
-    ) -> Result<Arc<Running<C>>, GroupError> {
-        if let Some(running) = self.lock().running.get(&group) {
-            return Ok(running.clone());
-        }
-        let failed = |error: StorageError| GroupError::failed(group, error);
-        let store = &self.parts.store;
-        let record = GroupRecord { store_id: StoreId(store.draw().map_err(failed)?), group_id, stage };
-        store.record(group, Some(record.clone())).await.map_err(failed)?;
-        self.run(group, record).await
-    }
-
-    /// Stops a replica. When this returns, it acknowledges nothing more.
-    pub(crate) async fn stop(&self, running: &Running<C>) {
-        running.ask_no_more();
-        if let Err(fatal) = running.raft.shutdown().await {
-            tracing::debug!(group = running.group, %fatal, "the replica had stopped already");
-        }
-        self.parts.mailboxes.close(running.group);
-        let mut groups = self.lock();
-        groups.running.remove(&running.group);
-        groups.starts_and_stops += 1;
-    }
-
-    /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`, starts it again and
-    /// returns it. One of its requests to join may have arrived late. Then it may have a vote, which the group needs.
-    pub(crate) async fn remove_unless_admitted(
-        &self,
-        running: &Running<C>,
-        stage: GroupStage<C::Node>,
-        admitted: Option<LogIdOf<C>>,
-    ) -> Result<Option<Arc<Running<C>>>, GroupError> {
-        self.stop(running).await;
-        if running.admitted() > admitted && stage == GroupStage::Removed {
-            return self.run(running.group, running.identity.record()).await.map(Some);
-        }
-        self.remove(running, stage).await.map(|()| None)
-    }
-
-    /// Stops a replica and removes its data. `stage` says why.
-    pub(crate) async fn remove(
-        &self,
-        running: &Running<C>,
-        stage: GroupStage<C::Node>,
-    ) -> Result<(), GroupError> {
-        self.stop(running).await;
-        let record = running.identity.record();
-        if stage == GroupStage::Removed {
-            self.lock().left.extend(Farewell::of(running, &record));
-        }
-        self.clear(running.group, GroupRecord { stage, ..record }).await
-    }
-
-    /// Removes the data of a replica that was stopped. The stage in `record` says why.
-    pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
-        self.lock().restoring.remove(&group);
-        // A crash may come at any time. With this record, the next start removes what is left.
-        match self.parts.store.record(group, Some(record.clone())).await {
-            Ok(()) => self.clear_recorded(group, record).await,
-            Err(error) => Err(self.note_failure(group, error)),
-        }
-    }
-
-    /// Like [`clear`](Self::clear), for a record that the store has already.
-    async fn clear_recorded(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
-        let store = &self.parts.store;
-        let mut cleared = store.clear(group).await;
-        if let GroupStage::Destroyed { .. } = record.stage {
-            let mut groups = self.lock();
-            groups.failed.remove(&group);
-            groups.destroyed.insert(group, record);
-        } else if cleared.is_ok() {
-            cleared = store.record(group, None).await;
-        }
-        cleared.map_err(|error| self.note_failure(group, error))
-    }
-
-    fn note_failure(&self, group: u64, error: StorageError) -> GroupError {
-        self.lock().failed.insert(group, error.to_string());
-        GroupError::failed(group, error)
-    }
-
-    /// What a start does with the record of a group.
-    async fn restart(&self, group: u64, record: GroupRecord<C::Node>) {
-        // Errors are logged, and stay in the list of groups.
-        let _ = match record.stage {
-            GroupStage::Led | GroupStage::Joined { .. } => self.run(group, record).await.map(drop),
-            _ => self.clear_recorded(group, record).await,
-        };
-    }
 }
 
 /// Does `work` for each item, for a limited number of them at the same time.
@@ -438,12 +338,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         if parts.network.for_group(OWN_GROUP + 1).is_none() {
             return Err(MultiError::Network);
         }
-        let records = parts.store.records()?;
+        let (records, logged) = (parts.store.records()?, parts.store.logged_groups()?);
         let groups = Groups {
             running: LiteMap::new(),
             failed: BTreeMap::new(),
             restoring: BTreeMap::new(),
             destroyed: BTreeMap::new(),
+            leftovers: BTreeMap::new(),
+            former: BTreeMap::new(),
+            founding: BTreeSet::new(),
+            silent: BTreeMap::new(),
+            asked_last: OWN_GROUP,
             left: Vec::new(),
             starts_and_stops: 0,
             survey: None,
@@ -454,6 +359,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             Sleepers::with_limits(parts.env.clone(), parts.campaigns_at_once, parts.heartbeats_per_second);
         let ((asks_members, disk_is_stuck), arrived) = (Default::default(), Arriving::done());
         let inner = Arc::new(Inner {
+            started: parts.env.now(),
             parts,
             process,
             changes,
@@ -463,11 +369,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             arrived,
             groups,
         });
-        for_each(records, |(group, record)| {
-            let inner = inner.clone();
-            async move { inner.restart(group, record).await }
-        })
-        .await;
+        inner.restart_all(records, logged).await;
         inner.parts.mailboxes.answer_by(Arc::new(Desk(Arc::downgrade(&inner))));
         upkeep::spawn(&inner);
         stuck_disk::spawn(&inner);
@@ -475,43 +377,28 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         Ok(Self { inner })
     }
 
-    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
-        let groups = self.inner.lock();
-        match group {
-            OWN_GROUP => Err(GroupError::Reserved),
-            _ if groups.destroyed.contains_key(&group) => Err(GroupError::Destroyed { group }),
-            _ => match groups.failed.get(&group) {
-                Some(reason) => Err(GroupError::Failed { group, reason: reason.clone() }),
-                None => Ok(()),
-            },
-        }
-    }
-
     /// Creates the group `group` with this node as its only member, and waits until it leads. If this node has a replica of
     /// the group already, returns that one. So a program may call this at every start.
     ///
+    /// Before it creates the group, the node asks the other [members of its cluster](MultiParts::members) whether they have one with
+    /// this number. It waits at most a second for those that do not answer. If only they have the group, this creates a twin: an
+    /// empty group with the same number and another id. A twin does no harm to the first group. [`destroy`](Self::destroy) it, and
+    /// [`join`](Self::join) the first.
+    ///
     /// # Errors
-    /// See [`GroupError`].
+    /// [`GroupError::Exists`] if another member has the group or is creating it, or if this node has left it and is not alone in
+    /// its cluster. Of two nodes that call this at the same time, one gets this error. For the others, see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Raft<C>, GroupError> {
         self.inner.restored(group).await?;
-        self.may_have(group)?;
+        self.inner.may_have(group)?;
         if let Some(raft) = self.group(group) {
             return Ok(raft);
         }
         let inner = self.inner.clone();
-        let work = async move {
-            let group_id = inner.parts.store.draw().map_err(|error| GroupError::failed(group, error))?;
-            let running = inner.create(group, Some(ClusterId(group_id)), GroupStage::Led).await?;
-            let raft = running.raft.clone();
-            raft.trigger().elect().await.map_err(|fatal| GroupError::failed(group, fatal))?;
-            let led = raft.wait(None).leader().await;
-            led.map_err(|error| GroupError::failed(group, error))?;
-            Ok(raft)
-        };
-        self.inner.carry_out(group, work).await
+        self.inner.carry_out(group, async move { inner.found(group).await }).await
     }
 
     /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough. Returns when the
@@ -541,7 +428,10 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     async fn join_as(&self, group: u64, members: Vec<C::Node>, promote: bool) -> Result<Raft<C>, GroupError> {
         self.inner.restored(group).await?;
-        self.may_have(group)?;
+        match self.inner.may_have(group) {
+            Err(GroupError::Destroyed { .. }) if self.inner.outlives_twin(group, &members).await => {}
+            other => other?,
+        }
         if members.is_empty() {
             let reason = "give the address of at least one member".to_owned();
             return Err(GroupError::Refused { group, reason });
@@ -600,7 +490,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     /// Ends the whole group and removes its data on all nodes. Its number is refused from then on. Nodes that do not run now
-    /// remove their replica when they run again.
+    /// remove their replica when they run again. Another group with the same number is not affected, and they may still join it.
     ///
     /// # Errors
     /// See [`GroupError`]. After [`GroupError::Timeout`], the group may have ended.
@@ -622,7 +512,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     fn running(&self, group: u64) -> Result<Arc<Running<C>>, GroupError> {
-        self.may_have(group)?;
+        self.inner.may_have(group)?;
         self.inner.running(group).ok_or(GroupError::NoReplica { group })
     }
 

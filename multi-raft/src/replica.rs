@@ -1,20 +1,33 @@
 //! One running replica.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, TaskHandle};
+use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, TaskHandle};
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts, StartError};
-use openraft_engine::{MembershipChange, Timestamp};
+use openraft_engine::{ClusterId, MembershipChange, Misfit, Timestamp};
 use tokio::sync::watch;
 
 use crate::GroupError;
 use crate::arrival::Arrival;
+use crate::asker::{Asked, Asker};
 use crate::identity::GroupIdentity;
 use crate::multi::Inner;
-use crate::requests::{Asked, Asker};
+use crate::requests::Addressee;
+
+/// Why the replica that has created a group does not start with an empty log. It would be a second group with the same id.
+pub(crate) const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
+                                      this one a new store with `raftctl member replace`";
+
+/// Why a replica is started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// A call creates the group now. Only then the replica writes the first membership.
+    Founding,
+    /// The group exists.
+    Existing,
+}
 
 /// Whether a replica is joining its group, is a member, or was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,9 +96,32 @@ impl<C: RaftTypeConfig> Running<C> {
         metrics.current_leader == Some(metrics.id)
     }
 
+    /// The id of the group: the recorded one, or that of the group which the replica asks to admit it.
+    pub(crate) fn group_id(&self) -> Option<ClusterId> {
+        let asked = self.asked.group_id.get().or(self.asked.ended.get());
+        self.identity.record().group_id.or(asked.copied())
+    }
+
+    /// Whether the membership of this replica names that one.
+    pub(crate) fn knows(&self, replica: &ReplicaOf<C>) -> bool {
+        self.raft.metrics().borrow().membership.membership.knows(replica)
+    }
+
+    /// Whether this replica knows that its group has removed it.
+    pub(crate) fn was_removed(&self) -> bool {
+        self.raft.metrics().borrow().removed
+    }
+
+    /// Whether this replica and its group disagree about what was written. It may have entries that no other one has, so its data
+    /// stays when it is removed.
+    pub(crate) fn may_be_last_copy(&self) -> bool {
+        let misfit = self.raft.metrics().borrow().misfit;
+        matches!(misfit, Some(Misfit::SetBack | Misfit::LostVote | Misfit::Contradicted))
+    }
+
     /// If the group refuses this replica permanently and has never admitted it: what remains of its record.
     pub(crate) fn refused(&self) -> Option<GroupStage<C::Node>> {
-        let destroyed = self.asked.destroyed.load(Ordering::Relaxed);
+        let destroyed = self.asked.ended.get().is_some();
         let refused = matches!(self.standing(), Standing::Excluded(_))
             && self.identity.record().group_id.is_none()
             && (destroyed || self.admitted().is_none());
@@ -116,19 +152,25 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// When this replica last asked to be admitted.
     pub(crate) fn asked_at(&self) -> Option<Timestamp> {
-        *self.asked.at.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.asked.at()
     }
 
-    /// The addresses of the other members, as far as this replica knows.
-    pub(crate) fn others(&self) -> Vec<C::Node> {
+    /// The other nodes in the membership of this replica.
+    pub(crate) fn other_members(&self) -> Vec<Addressee<C>> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let nodes = metrics.membership.membership.nodes().iter();
-        let others: Vec<C::Node> =
-            nodes.filter(|(id, _)| **id != metrics.id).map(|(_, member)| member.node.clone()).collect();
+        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+        others.map(|(id, member)| (Some(*id), member.node.clone())).collect()
+    }
+
+    /// The other members, as far as this replica knows.
+    pub(crate) fn others(&self) -> Vec<Addressee<C>> {
+        let others = self.other_members();
         match self.identity.record().stage {
             // Its log has not arrived yet.
-            GroupStage::Joined { members, .. } if others.is_empty() => members,
+            GroupStage::Joined { members, .. } if others.is_empty() => {
+                members.into_iter().map(|node| (None, node)).collect()
+            }
             _ => others,
         }
     }
@@ -140,6 +182,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         &self,
         group: u64,
         record: GroupRecord<C::Node>,
+        start: Start,
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
         let failed = |cause: String| GroupError::Failed { group, reason: cause };
@@ -168,9 +211,15 @@ impl<C: RaftTypeConfig> Inner<C> {
             Err(_) => drop(self.lock().restoring.remove(&group)),
         }
         let raft = started.map_err(|error| failed(error.to_string()))?;
-        if stage == GroupStage::Led && !raft.is_initialized() {
+        let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
+        if start == Start::Founding {
             let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);
             raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
+            identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
+        } else if !joins && !raft.is_initialized() {
+            // If it has stopped already, all the better.
+            let _ = raft.shutdown().await;
+            return Err(failed(LOG_IS_GONE.to_owned()));
         }
         let mut admission = Admission::new(identity.clone(), raft.clone());
         if let Some((network, show)) = &parts.probe {
@@ -184,12 +233,12 @@ impl<C: RaftTypeConfig> Inner<C> {
             // The log may have arrived before the answer. Until that one is recorded, the entry that admits this replica may not be
             // committed, and may be lost with the leader.
             GroupStage::Joined { members, promote }
-                if !raft.is_initialized() || identity.record().group_id.is_none() =>
+                if joins && (!raft.is_initialized() || identity.record().group_id.is_none()) =>
             {
                 let address = parts.address.clone();
+                let asker = self.asker(group, members.clone(), &raft, &asked);
                 let joining = Joining::new(identity.clone(), address.clone(), members, promote);
-                let (asker, raft, identity) = (self.asker(group, &asked), raft.clone(), identity.clone());
-                Some(Arrival { joining, asker, raft, identity, store, address })
+                Some(Arrival { joining, asker, identity: identity.clone(), address })
             }
             _ => None,
         };
@@ -205,9 +254,10 @@ impl<C: RaftTypeConfig> Inner<C> {
         Ok(Arc::new(Running { group, raft, identity, admission, asked, arriving }))
     }
 
-    fn asker(&self, group: u64, asked: &Arc<Asked>) -> Asker<C> {
-        let (network, env) = (self.parts.network.clone(), self.parts.env.clone());
-        Asker { group, network, env, asked: asked.clone() }
+    fn asker(&self, group: u64, members: Vec<C::Node>, raft: &Raft<C>, asked: &Arc<Asked>) -> Asker<C> {
+        let (store, network, env) =
+            (self.parts.store.clone(), self.parts.network.clone(), self.parts.env.clone());
+        Asker { group, members, raft: raft.clone(), store, network, env, asked: asked.clone() }
     }
 
     /// Tells a group the present address of this node, if the membership has another one. Gives up after an error; the next
@@ -223,12 +273,12 @@ impl<C: RaftTypeConfig> Inner<C> {
         };
         let Some(known) = known else { return };
         let group = running.group;
-        let others = running.others();
+        let others: Vec<C::Node> = running.others().into_iter().map(|(_, node)| node).collect();
         let told = if running.leads() || others.is_empty() {
             let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, parts.address.clone())]));
             running.raft.change_membership(change).await.map(drop).map_err(|error| error.to_string())
         } else {
-            let asker = self.asker(group, &running.asked);
+            let asker = self.asker(group, others.clone(), &running.raft, &running.asked);
             let identity = running.identity.clone();
             let joining = Joining::new(identity, parts.address.clone(), others, known.promote);
             let joined = parts.env.timeout(self.patience(), joining.join(&asker, &parts.env)).await;

@@ -55,7 +55,7 @@ impl<C: RaftTypeConfig> Watched<C> {
             let me = Replica { node_id: inner.parts.node_id, store_id: StoreId(0) };
             let request = inner.question(OWN_GROUP, None, me, GroupQuestion::Alive { led });
             async move {
-                let answer = inner.parts.network.ask_about_group(&neighbour.address, request);
+                let answer = inner.parts.network.ask_node_about_group(*id, &neighbour.address, request);
                 (*id, neighbour, inner.parts.env.timeout(ANSWER_WITHIN, answer).await)
             }
             .boxed()

@@ -1,0 +1,164 @@
+//! `Asker`: carries the requests of a replica that wants to be admitted, and judges the answers.
+//!
+//! The nodes that it asks may have different groups with the same number. If two of these admitted the replica, both would count on
+//! it. So it first asks for the id of the group, and names that id in every request.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use async_trait::async_trait;
+use futures::future::{FutureExt, join_all};
+use openraft_adapters::{
+    Env, GroupQuestion, GroupReply, GroupRequest, GroupStore, JoinNetwork, JoinReply, JoinRequest,
+    NetworkError, RaftTypeConfig,
+};
+use openraft_core::Raft;
+use openraft_engine::{ClusterId, Timestamp};
+
+use crate::GroupError;
+use crate::multi::MultiNetwork;
+use crate::requests::{ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, has_replica, inquiry};
+
+/// Asks members to admit this node to a group.
+pub(crate) struct Asker<C: RaftTypeConfig> {
+    pub(crate) group: u64,
+    /// The nodes that are asked in turn.
+    pub(crate) members: Vec<C::Node>,
+    pub(crate) raft: Raft<C>,
+    pub(crate) store: Arc<dyn GroupStore<C>>,
+    pub(crate) network: Arc<dyn MultiNetwork<C>>,
+    pub(crate) env: Env,
+    pub(crate) asked: Arc<Asked>,
+}
+
+/// What is known of a replica's requests to be admitted, since it was started.
+#[derive(Default)]
+pub(crate) struct Asked {
+    /// The group that they name. `None` if the replica began with a log, or first reached a member of release 0.2.0.
+    pub(crate) group_id: OnceLock<ClusterId>,
+    /// The group, if a node has answered that it was destroyed.
+    pub(crate) ended: OnceLock<ClusterId>,
+    at: Mutex<Option<Timestamp>>,
+}
+
+impl Asked {
+    /// When the last one was sent.
+    pub(crate) fn at(&self) -> MutexGuard<'_, Option<Timestamp>> {
+        self.at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn not_now<N: openraft_engine::Node>(reason: impl ToString) -> JoinReply<N> {
+    JoinReply::NotNow { reason: reason.to_string() }
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
+    async fn join(
+        &self,
+        member: &C::Node,
+        request: JoinRequest<C::NodeId, C::Node>,
+    ) -> Result<JoinReply<C::Node>, NetworkError> {
+        if self.store.is_set_back() {
+            return Ok(not_now(GroupError::SetBack { group: self.group }));
+        }
+        let JoinRequest { from, node, cluster_name, cluster_id, promote } = request;
+        let group_id = cluster_id.or(self.asked.group_id.get().copied());
+        let question = GroupQuestion::Join { node, promote };
+        let mut request = GroupRequest { group: self.group, group_id, from, cluster_name, question };
+        let is_first = self.asked.at().is_none() && !self.raft.is_initialized();
+        if is_first && group_id.is_none() {
+            let which = inquiry(self.group, from.node_id, &request.cluster_name);
+            match self.network.ask_about_group(member, which).await? {
+                GroupReply::Done { group_id } => {
+                    request.group_id = Some(*self.asked.group_id.get_or_init(|| group_id));
+                }
+                reply if has_replica(&reply) => {}
+                reply => return Ok(self.judge(member, &request, reply).await),
+            }
+        }
+        *self.asked.at() = Some(self.env.now());
+        let reply = self.network.ask_about_group(member, request.clone()).await?;
+        Ok(self.judge(member, &request, reply).await)
+    }
+}
+
+impl<C: RaftTypeConfig> Asker<C> {
+    /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the replica.
+    async fn judge(
+        &self,
+        member: &C::Node,
+        request: &GroupRequest<C::NodeId, C::Node>,
+        reply: GroupReply<C::Node>,
+    ) -> JoinReply<C::Node> {
+        let mine = request.group_id;
+        let destroyed =
+            || JoinReply::Refused { reason: GroupError::Destroyed { group: self.group }.to_string() };
+        match reply {
+            GroupReply::Done { group_id } => JoinReply::Admitted { cluster_id: group_id },
+            GroupReply::AskLeader { node } => JoinReply::AskLeader { node },
+            GroupReply::NotNow { reason } | GroupReply::NoReplica { reason } => not_now(reason),
+            GroupReply::Joining => not_now(STILL_JOINING),
+            GroupReply::Creating => not_now(STILL_CREATING),
+            GroupReply::Refused { reason } => {
+                let is_twin = |id| mine.is_some_and(|mine| mine != id);
+                let found = if mine.is_some() { self.inquire(member, request).await } else { None };
+                let has_twin = matches!(found, Some(GroupReply::Done { group_id }) if is_twin(group_id));
+                match has_twin && self.may_live(request, is_twin).await {
+                    true => not_now(reason),
+                    false => JoinReply::Refused { reason },
+                }
+            }
+            GroupReply::Ended { group_id } => {
+                if mine != Some(group_id) && self.may_live(request, |id| id == group_id).await {
+                    return not_now(
+                        "its group with this number was destroyed, but other nodes may have another",
+                    );
+                }
+                self.asked.ended.get_or_init(|| group_id);
+                destroyed()
+            }
+            // The number is not noted, and only a replica without data gives up.
+            GroupReply::Destroyed => {
+                match mine.is_some() || self.raft.is_initialized() || self.may_live(request, |_| false).await
+                {
+                    true => not_now(ENDED_WITHOUT_ID),
+                    false => destroyed(),
+                }
+            }
+            other => not_now(format!("its answer is from a later release: {other:?}")),
+        }
+    }
+
+    /// Whether a node that this replica knows has a group with this number, other than those that are `ruled_out`. If the replica has
+    /// a log, a node that does not say counts as having one.
+    async fn may_live(
+        &self,
+        request: &GroupRequest<C::NodeId, C::Node>,
+        ruled_out: impl Fn(ClusterId) -> bool,
+    ) -> bool {
+        let mut nodes: BTreeSet<C::Node> = self.members.iter().cloned().collect();
+        {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow();
+            let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+            nodes.extend(others.map(|(_, member)| member.node.clone()));
+        }
+        let asked: Vec<_> = nodes.iter().map(|node| self.inquire(node, request).boxed()).collect();
+        join_all(asked).await.into_iter().any(|answer| match answer {
+            Some(GroupReply::Done { group_id }) => !ruled_out(group_id),
+            Some(reply) if has_replica(&reply) => true,
+            None | Some(GroupReply::NotNow { .. }) => self.raft.is_initialized(),
+            Some(_) => false,
+        })
+    }
+
+    async fn inquire(
+        &self,
+        node: &C::Node,
+        request: &GroupRequest<C::NodeId, C::Node>,
+    ) -> Option<GroupReply<C::Node>> {
+        let which = inquiry(self.group, request.from.node_id, &request.cluster_name);
+        self.env.timeout(ANSWER_WITHIN, self.network.ask_about_group(node, which)).await.ok()?.ok()
+    }
+}
