@@ -45,16 +45,13 @@ async fn a_replica_whose_group_removed_it_and_was_destroyed_while_it_was_down_is
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_leads_before_it_knows_that_it_was_admitted_learns_it_and_may_destroy_the_group() {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster { rewrites: [(1, as_release_0_2())].into(), ..Cluster::default() };
     let nodes = cluster.start_three().await;
     let [first, second, third] = &nodes;
     let group = first.lead(7).await.unwrap();
     third.join(7, vec![address(1)]).await.unwrap();
     // Node 2 gets the log, and no answer.
-    cluster.router.set_faults(|message: &Transit<u64>| {
-        let lost = message.to == 2 && message.kind == MessageKind::ReadIndex && message.reply;
-        if lost { Fate::Drop } else { Fate::Deliver }
-    });
+    cluster.router.set_faults(losing_answers_to_joins());
     let joined = tokio::time::timeout(Duration::from_secs(10), second.join(7, vec![address(1)])).await;
     assert!(joined.is_err());
     group.transfer_leader(Some(2)).await.unwrap();

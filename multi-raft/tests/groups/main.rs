@@ -10,14 +10,17 @@ mod leaders;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use openraft_adapters::memory::{
-    Fate, Faults, MemApp, MemDisk, MemGroups, MemRouter, MemStateMachine, MessageKind, Transit,
+    Fate, Faults, MemApp, MemDisk, MemGroups, MemRouter, MemStateMachine, MemStateReader, MessageKind,
+    Transit,
 };
 use openraft_adapters::{
-    Env, GroupRecord, GroupStore, LogIdOf, RaftLogStorage, SnapshotStore, StorageError, declare_raft_types,
+    Env, GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupServer, GroupStage,
+    GroupStore, LogIdOf, MailboxMap, RaftLogStorage, RaftServer, SnapshotStore, StorageError,
+    declare_raft_types,
 };
 use openraft_engine::{BasicNode, MembershipChange, StoreId};
 use openraft_multi::{GroupError, GroupStatus, MultiParts, MultiRaft, Raft, Standing};
@@ -35,6 +38,7 @@ impl MemApp<Types> for Sum {
 }
 
 type Node = MultiRaft<Types>;
+type States = BTreeMap<(u64, u64), MemStateReader<Types, Sum>>;
 
 fn address(id: u64) -> BasicNode {
     BasicNode::new(format!("node {id}"))
@@ -77,8 +81,65 @@ impl GroupStore<Types> for Slow {
         self.0.old_logs()
     }
 
+    fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
+        self.0.logged_groups()
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.0.is_set_back()
+    }
+
     fn unfinished_write(&self) -> Option<u64> {
         (self.2 && self.1.unflushed() > 0).then_some(1)
+    }
+}
+
+type Request = GroupRequest<u64, BasicNode>;
+type Reply = GroupReply<BasicNode>;
+/// Gets a question about a group and a node's answer, and returns what is sent in its place.
+type Rewrite = Arc<dyn Fn(&Request, Reply) -> Reply + Send + Sync>;
+
+/// Mailboxes, or the server in them, whose answers are rewritten.
+struct Rewritten<T: ?Sized>(Arc<T>, Rewrite);
+
+impl MailboxMap<Types> for Rewritten<dyn MailboxMap<Types>> {
+    fn open(&self, group: u64, replica: Arc<dyn RaftServer<Types>>) {
+        self.0.open(group, replica);
+    }
+
+    fn close(&self, group: u64) {
+        self.0.close(group);
+    }
+
+    fn answer_by(&self, server: Arc<dyn GroupServer<Types>>) {
+        self.0.answer_by(Arc::new(Rewritten(server, self.1.clone())));
+    }
+}
+
+#[async_trait::async_trait]
+impl GroupServer<Types> for Rewritten<dyn GroupServer<Types>> {
+    async fn answer(&self, request: Request) -> Reply {
+        (self.1)(&request, self.0.answer(request.clone()).await)
+    }
+}
+
+/// The answers of release 0.2.0: it gives the id of a group only to a replica that it has admitted.
+fn as_release_0_2() -> Rewrite {
+    Arc::new(|request, reply| match reply {
+        Reply::Done { .. } if request.from.store_id == StoreId(0) && request.group_id.is_none() => {
+            Reply::NoMember
+        }
+        reply => reply.for_release_0_2(),
+    })
+}
+
+/// Loses the answers to node 2's questions about groups, except the first. With that one it asks which group a member has.
+fn losing_answers_to_joins() -> impl Faults<u64> {
+    let mut answers = 0;
+    move |message: &Transit<u64>| {
+        let is_answer = message.to == 2 && message.kind == MessageKind::ReadIndex && message.reply;
+        answers += u32::from(is_answer);
+        if is_answer && answers > 1 { Fate::Drop } else { Fate::Deliver }
     }
 }
 
@@ -95,6 +156,12 @@ struct Cluster {
     /// Whether a node loses its snapshots when it stops.
     loses_snapshots: bool,
     own_disk: MemDisk<Types>,
+    /// The nodes that are asked before a group is created.
+    members: Vec<u64>,
+    /// The nodes whose answers are rewritten, from their next start on.
+    rewrites: BTreeMap<u64, Rewrite>,
+    /// The states that were opened last, by node and group.
+    states: Arc<Mutex<States>>,
 }
 
 impl Cluster {
@@ -104,14 +171,24 @@ impl Cluster {
         let network = Arc::new(self.router.factory(id, Env::tokio()));
         let kept = (!self.loses_snapshots).then(|| self.disks[&id].clone());
         let snapshots = move |group| kept.as_ref().map(|disk| disk.mem_snapshots(group)).unwrap_or_default();
+        let (mut mailboxes, states) = (self.router.mailboxes(id, address(id)), self.states.clone());
+        if let Some(rewrite) = self.rewrites.get(&id) {
+            mailboxes = Arc::new(Rewritten(mailboxes, rewrite.clone()));
+        }
         let mut parts = MultiParts::new(
             id,
             address(id),
             Arc::new(Slow(disk, self.own_disk.clone(), id == 1)),
             network,
-            self.router.mailboxes(id, address(id)),
-            Box::new(move |group, _| Box::new(MemStateMachine::<Types, Sum>::open(snapshots(group)))),
+            mailboxes,
+            Box::new(move |group, _| {
+                let machine = MemStateMachine::<Types, Sum>::open(snapshots(group));
+                states.lock().unwrap().insert((id, group), machine.reader());
+                Box::new(machine)
+            }),
         );
+        let members = self.members.clone();
+        parts.members = Arc::new(move || Some(members.iter().map(|id| (*id, address(*id))).collect()));
         parts.spread_leaders = self.spread_leaders;
         // After a snapshot, the log still has the last membership.
         parts.config.snapshot_keep_entries = 3;
@@ -130,6 +207,42 @@ impl Cluster {
         drop(node);
         self.router.unregister(id);
     }
+
+    /// Ends the node without a hand-over.
+    async fn crash(&self, id: u64, node: Node) {
+        self.router.isolate(id);
+        self.stop(id, node).await;
+        self.router.heal();
+    }
+
+    /// Sends a request to the node `id`.
+    async fn ask(&self, id: u64, request: Request) -> Reply {
+        let network = self.router.factory(request.from.node_id, Env::tokio());
+        network.ask_about_group(&address(id), request).await.unwrap()
+    }
+
+    /// The state of the group 7 on this node.
+    fn sum(&self, id: u64) -> u64 {
+        self.states.lock().unwrap()[&(id, 7)].get().0
+    }
+
+    /// The stage in this node's record of the group 7.
+    fn stage(&self, id: u64) -> Option<GroupStage<BasicNode>> {
+        self.disks[&id].records().unwrap().remove(&7).map(|record| record.stage)
+    }
+
+    /// Whether the node has entries of the group 7.
+    fn has_log(&self, id: u64) -> bool {
+        self.disks[&id].logged_groups().unwrap().contains(&7)
+    }
+}
+
+async fn pass(seconds: u64) {
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
+fn voters(raft: &Raft<Types>) -> Vec<u64> {
+    raft.metrics().borrow().membership.membership.voter_ids().into_iter().collect()
 }
 
 /// Group 7 with all nodes as voters. Node 1 has created it.

@@ -47,7 +47,7 @@ async fn a_node_leaves_with_its_data_and_joins_again_as_a_new_replica() {
     let before = second.replica().store_id;
     // A follower, and then the leader.
     nodes[1].leave(7).await.unwrap();
-    assert_eq!(cluster.disks[&2].records().unwrap(), BTreeMap::new());
+    assert_eq!(cluster.stage(2), Some(GroupStage::Removed));
     assert!(cluster.disks[&2].log(7).log_state().await.unwrap().last_log_id.is_none());
     assert_eq!(nodes[1].leave(7).await.unwrap_err(), GroupError::NoReplica { group: 7 });
     nodes[0].leave(7).await.unwrap();
@@ -77,7 +77,7 @@ async fn a_replica_that_was_removed_by_others_is_removed_with_its_data() {
     first.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(nodes[2].group(7).is_none());
-    assert_eq!(cluster.disks[&3].records().unwrap(), BTreeMap::new());
+    assert_eq!((cluster.stage(3), cluster.has_log(3)), (Some(GroupStage::Removed), false));
     nodes[2].join(7, vec![address(1)]).await.unwrap();
 }
 
@@ -115,8 +115,8 @@ async fn two_groups_of_one_number_refuse_each_other() {
     let store = cluster.disks[&2].clone();
     let record = store.records().unwrap()[&7].clone();
     let members = vec![address(1)];
-    let stage = openraft_adapters::GroupStage::Joined { members, promote: true };
-    let record = openraft_adapters::GroupRecord { store_id: StoreId(99), stage, ..record };
+    let stage = GroupStage::Joined { members, promote: true };
+    let record = GroupRecord { store_id: StoreId(99), stage, ..record };
     cluster.disks.entry(3).or_default().record(7, Some(record)).await.unwrap();
     let [_, _, third] = nodes;
     cluster.stop(3, third).await;
@@ -161,7 +161,8 @@ async fn a_request_to_join_that_arrives_late_does_not_bring_back_a_replica_that_
             return Fate::Deliver;
         }
         asked += 1;
-        if asked == 1 { Fate::Delay(Duration::from_secs(3)) } else { Fate::Deliver }
+        // The first question is which group node 1 has.
+        if asked == 2 { Fate::Delay(Duration::from_secs(3)) } else { Fate::Deliver }
     });
     let joined = tokio::time::timeout(Duration::from_secs(1), second.join(7, vec![address(1)])).await;
     assert!(joined.is_err(), "the request is under way");
@@ -210,13 +211,10 @@ async fn a_shutdown_waits_for_groups_that_are_being_created_and_for_nobody_who_d
 /// `simulate --groups` found this with a voter, whose group then had no quorum for ever.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_got_no_answer_to_its_join_leaves_only_when_the_group_has_removed_it() {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster { rewrites: [(1, as_release_0_2())].into(), ..Cluster::default() };
     let [first, second, third] = cluster.start_three().await;
     first.lead(7).await.unwrap();
-    cluster.router.set_faults(|message: &Transit<u64>| match message {
-        Transit { kind: MessageKind::ReadIndex, to: 2, reply: true, .. } => Fate::Drop,
-        _ => Fate::Deliver,
-    });
+    cluster.router.set_faults(losing_answers_to_joins());
     let joined = tokio::time::timeout(Duration::from_secs(5), second.join_as_learner(7, vec![address(1)]));
     assert!(joined.await.is_err() && second.group(7).unwrap().is_initialized());
 

@@ -142,12 +142,13 @@ async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), 
     Err(wrong)
 }
 
-/// Whether no node has data of the group, and each one has recorded that it was destroyed or never had a replica.
+/// Whether no node has data of the group, and each one has recorded that it was destroyed, had left it, or never had a replica.
 async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
     for id in nodes.ids() {
         let store = nodes.store(id);
         let record = store.records().map_err(|error| error.to_string())?.remove(&group);
-        if let Some(record) = record.filter(|record| !matches!(record.stage, GroupStage::Destroyed { .. })) {
+        let is_past = |stage: &_| matches!(stage, GroupStage::Destroyed { .. } | GroupStage::Removed);
+        if let Some(record) = record.filter(|record| !is_past(&record.stage)) {
             return Err(format!("it was destroyed, and node {id} still has {record:?}"));
         }
         let log = store.log(group).log_state().await.map_err(|error| error.to_string())?;
