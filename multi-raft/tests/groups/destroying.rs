@@ -85,3 +85,34 @@ async fn a_replica_that_waits_for_a_destroyed_group_is_removed_and_its_number_re
     assert_eq!(third.lead(7).await.unwrap_err(), GroupError::Destroyed { group: 7 });
     assert!(second.groups().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_is_destroyed_while_it_promotes_a_replica() {
+    let mut cluster = Cluster::default();
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    let group = first.lead(7).await.unwrap();
+    cluster.router.set_faults(|_: &Transit<u64>| Fate::Delay(Duration::from_millis(10)));
+    second.join(7, vec![address(1)]).await.unwrap();
+    group.wait_for_event(|m| m.membership.membership.voters().len() == 2).await.unwrap();
+    first.destroy(7).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_learns_of_its_end_although_many_groups_before_it_stay_without_a_leader() {
+    let mut cluster = Cluster::default();
+    let [first, second, third] = cluster.start_three().await;
+    for (leader, id, groups) in [(&first, 1, 1..=70), (&second, 2, 100..=100)] {
+        for group in groups {
+            leader.lead(group).await.unwrap();
+            third.join_as_learner(group, vec![address(id)]).await.unwrap();
+        }
+    }
+    cluster.stop(3, third).await;
+    cluster.stop(1, first).await;
+    let gone = MembershipChange::RemoveNodes([3].into());
+    second.group(100).unwrap().change_membership(gone).await.unwrap();
+    second.destroy(100).await.unwrap();
+    let third = cluster.start(3).await;
+    pass(30).await;
+    assert!(matches!(third.groups()[&100], GroupStatus::Destroyed), "{:?}", third.groups()[&100]);
+}

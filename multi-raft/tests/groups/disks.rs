@@ -104,7 +104,7 @@ async fn nodes_create_a_group_from_one_list_and_one_that_lost_its_disk_creates_n
 }
 
 /// Node 3, started again while the others are down. It has lost its snapshot of the group 7, and leads the group 8 alone.
-async fn alone_without_a_snapshot() -> (Cluster, Node) {
+pub(crate) async fn alone_without_a_snapshot() -> (Cluster, Node) {
     let mut cluster = Cluster { loses_snapshots: true, ..Cluster::default() };
     let nodes = cluster.start_three().await;
     let [first, _, third] = seven(&nodes).await;

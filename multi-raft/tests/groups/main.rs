@@ -4,10 +4,15 @@
 
 mod destroying;
 mod disks;
+mod founding;
 mod idle;
 mod idle_logs;
 mod leaders;
 mod members;
+mod memory;
+mod records;
+mod releases;
+mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};

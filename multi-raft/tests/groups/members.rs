@@ -235,3 +235,61 @@ async fn a_member_that_got_no_answer_to_its_join_leaves_only_when_the_group_has_
     let members = remaining.metrics().borrow().membership.membership.to_string();
     assert_eq!(members, "{3}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_gets_the_log_and_no_answer_to_its_join_becomes_a_member() {
+    let mut cluster = Cluster::default();
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    first.lead(7).await.unwrap();
+    cluster.router.set_faults(losing_answers_to_joins());
+    tokio::time::timeout(Duration::from_secs(3), second.join(7, vec![address(1)])).await.unwrap().unwrap();
+    assert_eq!(second.replica(7).unwrap().group_id, first.replica(7).unwrap().group_id);
+}
+
+/// Node 1 leads the group 7 at rest, and is cut off from nodes 2 and 3. Returns the leader that these elect.
+pub(crate) async fn replace_resting_leader(cluster: &Cluster, nodes: &[Node; 3]) -> Raft<Types> {
+    pass(10).await;
+    cluster.router.partition(&[1], &[2, 3]);
+    leader(&[&nodes[1], &nodes[2]], 7).await
+}
+
+/// Lets node 4 join, and try to leave while the replaced leader is the first member that it asks.
+pub(crate) async fn join_and_leave(cluster: &Cluster, fourth: &Node, leader: &Raft<Types>) {
+    fourth.join(7, vec![address(leader.replica().node_id)]).await.unwrap();
+    pass(3).await;
+    assert_eq!(voters(leader), [1, 2, 3, 4]);
+    let left = fourth.leave(7).await;
+    pass(60).await;
+    assert_eq!(cluster.has_log(4), voters(leader).contains(&4), "leave gave {left:?}");
+    write(leader, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_does_not_leave_on_the_word_of_a_replaced_leader() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    seven(&nodes).await;
+    let leader = replace_resting_leader(&cluster, &nodes).await;
+    let fourth = cluster.start(4).await;
+    join_and_leave(&cluster, &fourth, &leader).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_leader_that_knows_an_earlier_replica_of_a_node_does_not_say_that_the_present_one_has_left()
+ {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [replaced, ..] = seven(&nodes).await;
+    let earlier = cluster.start(4).await.join_as_learner(7, vec![address(1)]).await.unwrap().replica();
+    replace_resting_leader(&cluster, &nodes).await;
+    assert_eq!(replaced.metrics().borrow().current_leader, Some(1), "it has not noticed");
+    let request = Request {
+        group: 7,
+        group_id: nodes[0].replica(7).unwrap().group_id,
+        from: openraft_engine::Replica { store_id: StoreId(99), ..earlier },
+        cluster_name: "openraft".to_owned(),
+        question: GroupQuestion::Leave,
+    };
+    let reply = cluster.ask(1, request).await;
+    assert!(matches!(reply, Reply::NotNow { .. }), "{reply:?}");
+}

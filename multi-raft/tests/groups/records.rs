@@ -1,0 +1,159 @@
+//! Records and logs that do not fit each other, and stores that were set back.
+
+use super::*;
+
+/// A node that has created the group 7, written 5, and stopped.
+async fn stopped_founder() -> Cluster {
+    let mut cluster = Cluster::default();
+    let node = cluster.start(1).await;
+    write(&node.lead(7).await.unwrap(), 5).await;
+    cluster.stop(1, node).await;
+    cluster
+}
+
+async fn set_stage(cluster: &Cluster, stage: GroupStage<BasicNode>) -> GroupRecord<BasicNode> {
+    let record = GroupRecord { stage, ..cluster.disks[&1].records().unwrap().remove(&7).unwrap() };
+    cluster.disks[&1].record(7, Some(record.clone())).await.unwrap();
+    record
+}
+
+#[track_caller]
+fn assert_failed(node: &Node, words: &str) {
+    let status = node.groups().remove(&7);
+    assert!(matches!(&status, Some(GroupStatus::Failed { reason }) if reason.contains(words)), "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_whose_log_is_gone_is_not_created_again() {
+    let mut cluster = stopped_founder().await;
+    cluster.disks[&1].clear(7).await.unwrap();
+    let node = cluster.start(1).await;
+    assert_failed(&node, "its log is gone");
+    assert!(matches!(node.lead(7).await, Err(GroupError::Failed { .. })));
+    assert!(!cluster.has_log(1));
+}
+
+/// A crash in `lead` leaves this. So does a store that has lost all later records of a group that the node has left.
+#[tokio::test(start_paused = true)]
+async fn the_first_record_of_a_group_creates_nothing_and_a_new_call_draws_new_ids() {
+    for pause in [0, 5] {
+        let mut cluster = stopped_founder().await;
+        let first = set_stage(&cluster, GroupStage::Led).await;
+        cluster.disks[&1].clear(7).await.unwrap();
+        let node = cluster.start(1).await;
+        pass(pause).await;
+        assert!(node.groups().is_empty() && !cluster.has_log(1), "{:?}", node.groups());
+        let group = node.lead(7).await.unwrap();
+        assert_ne!(group.replica().store_id, first.store_id);
+        assert_ne!(node.replica(7).unwrap().group_id, first.group_id);
+        pass(5).await;
+        assert!(cluster.has_log(1) && cluster.stage(1).is_some());
+    }
+}
+
+/// Release 0.2.0 never replaces that record.
+#[tokio::test(start_paused = true)]
+async fn the_first_record_of_a_group_starts_a_replica_that_has_its_log() {
+    let mut cluster = stopped_founder().await;
+    set_stage(&cluster, GroupStage::Led).await;
+    assert_eq!(write(&leader(&[&cluster.start(1).await], 7).await, 1).await, 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_crash_has_left_of_a_removed_replica_is_deleted_after_the_start_or_before_a_join() {
+    for joins in [false, true] {
+        let mut cluster = stopped_founder().await;
+        set_stage(&cluster, GroupStage::Removed).await;
+        let second = cluster.start(2).await;
+        write(&second.lead(7).await.unwrap(), 1).await;
+        let first = cluster.start(1).await;
+        if joins {
+            first.join(7, vec![address(2)]).await.unwrap();
+        }
+        pass(5).await;
+        assert_eq!(cluster.has_log(1), joins);
+        assert!(!joins || cluster.sum(1) == 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_without_a_record_is_reported_and_kept() {
+    let mut cluster = stopped_founder().await;
+    let record = cluster.disks[&1].records().unwrap().remove(&7);
+    cluster.disks[&1].record(7, None).await.unwrap();
+    let node = cluster.start(1).await;
+    assert_failed(&node, "no record");
+    assert!(node.lead(7).await.is_err() && node.join(7, vec![address(2)]).await.is_err());
+    assert_eq!(cluster.stage(1), None);
+    cluster.stop(1, node).await;
+    cluster.disks[&1].record(7, record).await.unwrap();
+    assert_eq!(write(&leader(&[&cluster.start(1).await], 7).await, 1).await, 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_the_start_has_not_seen_is_not_overwritten_either() {
+    let mut cluster = Cluster::default();
+    let node = cluster.start(1).await;
+    let entry = openraft_adapters::Entry::new(
+        LogIdOf::<Types>::new(1, 1, 0),
+        openraft_adapters::EntryPayload::Normal(5),
+    );
+    let (log, entries) = (cluster.disks[&1].log(7), openraft_adapters::EntryRange::from_entries(vec![entry]));
+    openraft_adapters::flushed(|io| log.append(entries, io)).await.unwrap();
+    node.lead(7).await.unwrap_err();
+    assert_failed(&node, "no record");
+    assert_eq!(cluster.stage(1), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_was_set_back_changes_no_group_and_answers_no_question() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [group, _, of_third] = seven(&nodes).await;
+    let (third, before) = (&nodes[2], cluster.disks[&3].records().unwrap());
+    cluster.disks[&3].set_back();
+    let set_back = |group| Err(GroupError::SetBack { group });
+    assert_eq!(third.lead(8).await.map(drop), set_back(8));
+    assert_eq!(third.join(8, vec![address(1)]).await.map(drop), set_back(8));
+    assert_eq!(third.leave(7).await, set_back(7));
+    assert_eq!(third.destroy(7).await, set_back(7));
+    let join = GroupQuestion::Join { node: address(1), promote: true };
+    for (number, question) in
+        [(8, GroupQuestion::StillMember), (8, join), (0, GroupQuestion::Alive { led: vec![7] })]
+    {
+        let (from, cluster_name) = (group.replica(), "openraft".to_owned());
+        let reply =
+            cluster.ask(3, Request { group: number, group_id: None, from, cluster_name, question }).await;
+        assert!(matches!(&reply, Reply::NotNow { reason } if reason.contains("set back")), "{reply:?}");
+    }
+    nodes[0].destroy(7).await.unwrap();
+    pass(60).await;
+    assert_eq!(cluster.disks[&3].records().unwrap(), before, "{:?}", of_third.metrics().borrow());
+    assert!(cluster.has_log(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_was_set_back_deletes_no_log_for_an_old_record() {
+    let mut cluster = stopped_founder().await;
+    set_stage(&cluster, GroupStage::Removed).await;
+    cluster.disks[&1].set_back();
+    let _node = cluster.start(1).await;
+    pass(10).await;
+    assert!(cluster.has_log(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_entries_were_contradicted_keeps_them_when_it_is_removed() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [group, ..] = seven(&nodes).await;
+    let [_first, _second, third] = nodes;
+    cluster.stop(3, third).await;
+    let log = cluster.disks[&3].log(7);
+    let vote = openraft_engine::SavedVote::contradicted(log.log_state().await.unwrap().vote.vote);
+    openraft_adapters::flushed(|io| log.save_vote(vote, io)).await.unwrap();
+    group.change_membership(MembershipChange::RemoveNodes([3].into())).await.unwrap();
+    let _third = cluster.start(3).await;
+    pass(60).await;
+    assert!(cluster.has_log(3));
+}
