@@ -10,6 +10,7 @@ use openraft_adapters::IoFlushed;
 
 use crate::queue::{Submission, Work};
 use crate::store::{SledOptions, SledStore};
+use crate::test_disk::copy;
 
 openraft_adapters::declare_raft_types!(T: D = Vec<u8>);
 
@@ -19,18 +20,6 @@ const NOTES: usize = 40;
 fn open(dir: &Path) -> Arc<SledStore<T>> {
     let options = SledOptions { segment_size_bytes: 1 << 20, ..SledOptions::new(1, "cuts") };
     SledStore::open(dir, options).unwrap()
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &target)
-        } else {
-            drop(fs::copy(entry.path(), target))
-        }
-    }
 }
 
 /// Replaces all notes in one round: some are long, others short.
@@ -47,6 +36,7 @@ fn notes(value: u8) -> Work {
 /// The value that all notes have.
 fn found(dir: &Path) -> u8 {
     let store = open(dir);
+    assert!(!store.is_set_back(), "{:?}", store.damage());
     let values = (0..NOTES).map(|n| store.get_app(&format!("note {n}")).unwrap().unwrap());
     let values: BTreeSet<u8> = values.flatten().collect();
     assert_eq!(values.len(), 1, "the notes of two rounds: {values:?}");

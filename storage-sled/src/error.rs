@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_log_store::OpenError as LogError;
 
-use crate::marker::LOCK_FILE;
+use crate::marker::{LOCK_FILE, RESTORE};
 
 /// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one exception: if an
 /// earlier process was interrupted while it created the store, the incomplete store may have been removed.
@@ -45,7 +45,7 @@ pub enum OpenError {
         process: u32,
     },
     /// The directory has files, but they are not those of a store.
-    #[error("{} is not empty and holds no store (found {found:?}): give an empty or a new directory", dir.display())]
+    #[error("{} is not empty and holds no store (found {found:?}): {}", dir.display(), advice(found))]
     Foreign {
         /// The directory.
         dir: PathBuf,
@@ -103,8 +103,8 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// The store does not have what was written to it.
-    #[error("{} is damaged ({what}): keep a copy for inspection, remove this node from the cluster, and add it again \
-             with an empty directory", dir.display())]
+    #[error("{} is damaged ({what}): keep the directory, it may hold the last copy of some writes. If the cluster serves \
+             without this node, move the directory aside, run `raftctl member replace ID`, and start the node again", dir.display())]
     Damaged {
         /// The directory.
         dir: PathBuf,
@@ -130,6 +130,14 @@ impl OpenError {
 
     pub(crate) fn damaged(dir: &Path, what: impl ToString) -> Self {
         Self::Damaged { dir: dir.to_owned(), what: what.to_string() }
+    }
+}
+
+/// What to do with a directory that has the file `found`, and no marker.
+fn advice(found: &str) -> &'static str {
+    match found {
+        RESTORE => "a restore was begun and not finished, so run the same restore again",
+        _ => "give an empty or a new directory",
     }
 }
 

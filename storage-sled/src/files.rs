@@ -1,108 +1,83 @@
-//! The files of a store: created, removed, opened and synced.
+//! The files of a store: which they are, and how they are created, removed and measured.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use openraft_log_store::system::{create_private_dir, forget_cached, private_file, sync_dir};
+use tempfile::TempDir;
 
+use crate::disk::{self, Disk};
 use crate::error::OpenError;
-use crate::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
+use crate::{evidence, logs, marker, snapshot_dir};
 
-/// Creates `dir`, and makes its entry in its parent durable.
-pub(crate) fn create_dir(dir: &Path) -> Result<(), OpenError> {
-    create_private_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))
+/// sled's log.
+pub(crate) const DB: &str = "db";
+/// sled's settings.
+pub(crate) const CONF: &str = "conf";
+/// sled's directory for large pages, which stays empty.
+pub(crate) const BLOBS: &str = "blobs";
+
+/// Whether sled takes a file with this name for its own.
+pub(crate) fn is_of_sled(name: &str) -> bool {
+    name == DB || name == CONF || name.starts_with("snap.")
 }
 
 /// When sled opens, it writes its page table under this name and then renames it. After a crash, it would mistake a
 /// partly written file for the newest table.
-pub(crate) fn remove_half_written(dir: &Path) -> Result<(), OpenError> {
-    remove_files(dir, |name| name.starts_with("snap.") && name.ends_with(".generating"))
+pub(crate) fn is_half_written(name: &str) -> bool {
+    name.starts_with("snap.") && name.ends_with(".generating")
 }
 
-/// Removes sled's files from a directory whose creation was interrupted. They hold no acknowledged data.
-pub(crate) fn remove_half_created(dir: &Path) -> Result<(), OpenError> {
-    remove_files(dir, |name| name == "db" || name == "conf" || name.starts_with("snap."))
+/// Whether a file or directory with this name holds a part of the store. The lock does not.
+pub(crate) fn is_of_store(name: &str) -> bool {
+    let others = [BLOBS, marker::FILE, marker::NEW_FILE, evidence::FILE, logs::DIR, snapshot_dir::DIR];
+    is_of_sled(name) || others.contains(&name)
+}
+
+/// What `dir` holds of the store, in the order of the names.
+pub(crate) fn of_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    list(dir, is_of_store)
+}
+
+/// What `dir` holds under the names that `which` accepts, in their order.
+pub(crate) fn list(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in disk::with_descriptor(|| fs::read_dir(dir))? {
+        let entry = entry?;
+        if which(&entry.file_name().to_string_lossy()) {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+pub(crate) fn remove(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), OpenError> {
+    let removed = list(dir, which).and_then(|found| found.iter().try_for_each(fs::remove_file));
+    removed.map_err(|e| OpenError::io(dir, "clearing leftovers", e))
 }
 
 /// Creates the places for data, because sled would create them with the usual mode. sled takes an empty file for a new
 /// database. Its other files hold no data, only its settings and positions in its log.
-pub(crate) fn create_data_files(dir: &Path) -> Result<(), OpenError> {
-    let file = private_file().create(true).truncate(false).open(dir.join("db"));
-    file.and_then(|_| create_private_dir(&dir.join("blobs")))
-        .map_err(|e| OpenError::io(dir, "creating its files", e))
+pub(crate) fn create_data_files(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    let created = disk.create(&dir.join(DB), None).and_then(|_| disk.create_dir(&dir.join(BLOBS)));
+    created.map_err(|e| OpenError::io(dir, "creating its files", e))
 }
 
-fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), OpenError> {
-    let remove = || {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if which(&entry.file_name().to_string_lossy()) {
-                fs::remove_file(entry.path())?;
-            }
-        }
-        Ok(())
-    };
-    remove().map_err(|e: io::Error| OpenError::io(dir, "clearing leftovers", e))
-}
-
-pub(crate) fn open_sled(dir: &Path, cache_bytes: u64, segment_size: usize) -> Result<sled::Db, OpenError> {
-    let config = sled::Config::new()
-        .path(dir)
-        .cache_capacity(cache_bytes)
-        .segment_size(segment_size)
-        // Our writer flushes after each batch, so sled's background flusher is not needed.
-        .flush_every_ms(None)
-        .print_profile_on_drop(false);
-    let mut tries = WIND_UP_TRIES;
-    loop {
-        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they close an
-        // earlier handle.
-        let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| config.open()));
-        match opened {
-            Ok(Ok(db)) => return Ok(db),
-            Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
-                if tries == 0 {
-                    return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });
-                }
-                tries -= 1;
-                std::thread::sleep(WIND_UP_PAUSE);
-            }
-            Ok(Err(sled::Error::Io(e))) => return Err(OpenError::io(dir, "opening its database", e)),
-            Ok(Err(e)) => return Err(OpenError::damaged(dir, e)),
-            Err(_) => return Err(OpenError::damaged(dir, "sled panicked while it opened its database")),
-        }
-    }
-}
-
-/// Makes durable what sled creates on opening and does not sync itself: its configuration and the directory's entries.
-pub(crate) fn sync_files(dir: &Path) -> io::Result<()> {
-    File::open(dir.join("conf"))?.sync_all()?;
-    sync_dir(&dir.join("blobs"))?;
-    sync_dir(dir)
-}
-
-/// Makes sled read its files from the device, and not from the system's cache.
-pub(crate) fn read_from_device(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            forget_cached(&File::open(entry.path())?, &entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// Reads sled's log once. If a read fails while sled opens it, sled takes the whole segment for an unfinished write and overwrites
-/// it, with all values in it.
-pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
-    match File::open(dir.join("db")).and_then(|mut db| io::copy(&mut db, &mut io::sink())) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            let action = "reading its database (if the disk has failed before, mount it again)";
-            Err(OpenError::io(dir, action, error))
-        }
-        _ => Ok(()),
-    }
+/// A private directory with room for `bytes` of the store in `dir`. It is removed when the value is dropped. The system's
+/// temporary directory may be on the store's own disk, so the one in memory is tried too.
+pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<TempDir, OpenError> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("openraft-");
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    let places = [std::env::temp_dir(), PathBuf::from("/dev/shm")];
+    let mut with_room = places.iter().filter(|place| disk::room_for_files(place) >= bytes);
+    with_room.find_map(|place| builder.tempdir_in(place).ok()).ok_or_else(|| {
+        let needed = bytes.div_ceil(1 << 20);
+        let cause = format!("{} cannot take {needed} MiB; name another place in TMPDIR", places[0].display());
+        OpenError::io(dir, "making a temporary copy", io::Error::other(cause))
+    })
 }
 
 pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {

@@ -21,6 +21,8 @@ pub(crate) const IDENTITY: &[u8] = &[0x01];
 const PEER: u8 = 0x02;
 const APP: u8 = 0x03;
 const GROUP: u8 = 0x04;
+/// The tally of all values with smaller keys.
+pub(crate) const TALLY: &[u8] = &[0x0f];
 const HEAD: u8 = 0x10;
 const LEADER_START: u8 = 0x11;
 const MEMBERSHIP: u8 = 0x12;

@@ -19,6 +19,7 @@ use crate::marker::{self, Marker, NextIdentity, Stage};
 use crate::old_logs::Head;
 use crate::record::{self, RecordError};
 use crate::snapshot_file::{self, Encoder, Manifest};
+use crate::tally::Tally;
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[SEALED, VALUES, RECORDS, PARTS, SNAPSHOT, MARKER, MARKER_LINES];
@@ -73,6 +74,7 @@ fn value(input: &[u8]) -> Result<Vec<u8>, String> {
         3 => sealed::<ReplicaOf<Types>>(body),
         4 => sealed::<u64>(body),
         5 => sealed::<GroupRecord<BasicNode>>(body),
+        6 => sealed::<Tally>(body),
         _ => Err("no such value".to_owned()),
     };
     again.map(|again| [&[which], &again[..]].concat())
@@ -100,8 +102,9 @@ fn value_seeds() -> Vec<Vec<u8>> {
         format::encode(&replica),
         format::encode(&u64::MAX),
         format::encode(&group),
+        format::encode(&Tally::default()),
     ];
-    [0u8, 0, 1, 2, 3, 4, 5]
+    [0u8, 0, 1, 2, 3, 4, 5, 6]
         .iter()
         .zip(values)
         .map(|(which, value)| [&[*which], &value[..]].concat())

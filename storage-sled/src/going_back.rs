@@ -1,40 +1,77 @@
-//! The way back to release 0.1.0: logs and snapshots are copied from their files into sled, and the marker is replaced.
+//! The way back to the oldest release that the version of the cluster allows.
 //!
-//! Until the marker is replaced, the files count, and what is in sled is removed by the next start. Afterwards sled counts, and
-//! the files are removed.
+//! For release 0.2.0, only the marker is replaced, and then the evidence is removed. For release 0.1.0, logs and snapshots are first
+//! copied from their files into sled. Until the marker is replaced, the files count, and what is in sled is removed by the next start.
+//! Afterwards sled counts, and the files are removed.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterVersion, LogIdOptionExt};
 use openraft_adapters::{EntryRange, RaftTypeConfig, ReadError, StorageError};
 use openraft_log_store::system::blocking;
 
-use crate::marker::{FIRST_FORMAT, Marker};
-use crate::old_data;
+use crate::disk::System;
+use crate::lock::Lock;
+use crate::marker::{FIRST_FORMAT, Marker, SEGMENTS, SNAPSHOT_FILES};
 use crate::old_logs::{Head, OldLog};
 use crate::old_snapshots::OldSnapshot;
+use crate::opening::Opener;
 use crate::queue::{Pending, Write};
 use crate::shared::SharedStore;
 use crate::store::SledStore;
-use crate::{OpenError, format, lock, logs, snapshot_dir};
+use crate::{OpenError, evidence, format, logs, old_data, snapshot_dir};
 
 /// How many bytes are read from the log at once.
 const READ_BYTES: u64 = 1 << 20;
 /// How many batches may wait for the disk.
 const IN_FLIGHT: usize = 16;
 
-/// Why a directory was not made ready for release 0.1.0. It is as it was.
+/// A release before this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Release {
+    /// Release 0.1.0.
+    V0_1,
+    /// Release 0.2.0. It also opens the directories of 0.1.0.
+    V0_2,
+}
+
+impl Release {
+    /// The oldest release that opens the store in `dir` as it is now; `None` if no earlier release does.
+    ///
+    /// # Errors
+    /// If there is no store, or its file `openraft-store` cannot be read.
+    pub fn oldest_for(dir: &Path) -> Result<Option<Self>, OpenError> {
+        Ok(match marker_of(dir)?.format {
+            FIRST_FORMAT => Some(Self::V0_1),
+            ..=SNAPSHOT_FILES => Some(Self::V0_2),
+            _ => None,
+        })
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::V0_1 => "0.1.0",
+            Self::V0_2 => "0.2.0",
+        })
+    }
+}
+
+/// Why a directory was not made ready for an earlier release. This release can still use it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GoBackError {
     /// It cannot be opened.
     #[error(transparent)]
     Directory(#[from] OpenError),
-    /// Release 0.1.0 does not understand its content.
+    /// No earlier release understands its content.
     #[error(
-        "the cluster has version {version}, and release 0.1.0 knows only version {}: this node cannot go back to it",
-        ClusterVersion::FIRST
+        "the cluster has version {version}, and release 0.2.0 knows versions up to {}: this node cannot go back to it",
+        ClusterVersion::SESSIONS
     )]
     Raised {
         /// The version.
@@ -43,11 +80,32 @@ pub enum GoBackError {
     /// Something cannot be read or written. The same call begins again.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The store [is set back](SledStore::is_set_back), or has lost votes.
+    #[error(
+        "the store has lost writes or votes that it had acknowledged, and an earlier release could vote as if it had \
+         not: stay with this release until the node was replaced, and keep the directory"
+    )]
+    SetBack,
+    /// A leader has contradicted committed entries of a group.
+    #[error(
+        "a leader has contradicted committed entries of group {group}, and an earlier release would not remember this: \
+         stay with this release, and keep the directory, which may hold the true log"
+    )]
+    Contradicted {
+        /// The group.
+        group: u64,
+    },
+}
+
+fn marker_of(dir: &Path) -> Result<Marker, OpenError> {
+    let marker = if dir.exists() { Marker::read(dir)? } else { None };
+    marker.ok_or_else(|| OpenError::Missing { dir: dir.to_owned() })
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// Makes the directory of a node that does not run ready for release 0.1.0, which keeps logs and snapshots in
-    /// sled. Nothing is lost. When a later release opens the directory, it moves them into files again.
+    /// Makes the directory of a node that does not run ready for the oldest release that knows the version of its cluster: 0.1.0
+    /// for version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`] then says which it is. Nothing is lost. When a later
+    /// release opens the directory, it brings it into its own format again.
     ///
     /// # Errors
     /// See [`GoBackError`].
@@ -55,55 +113,69 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// As after a crash: repeat the call.
     pub async fn go_back(dir: &Path) -> Result<(), GoBackError> {
-        let marker = if dir.exists() { Marker::read(dir)? } else { None };
-        let marker = marker.ok_or_else(|| OpenError::Missing { dir: dir.to_owned() })?;
-        if logs::are_in_segments(&marker) {
+        if marker_of(dir)?.format >= SEGMENTS {
             let path = dir.to_owned();
-            blocking(move || Self::open_any(&path)).await??.copy_to_sled().await?;
-            tracing::info!(dir = %dir.display(), "release 0.1.0 can open the store now");
+            let store = blocking(move || Self::open_any(&path, Opener::GoingBack)).await??;
+            let release = store.release_allowed().await?;
+            let format = match release {
+                Release::V0_1 => store.copy_to_sled().await.map(|()| FIRST_FORMAT)?,
+                Release::V0_2 => SNAPSHOT_FILES,
+            };
+            store.handle.shared.change_marker(|marker| marker.format = format)?;
+            tracing::info!(dir = %dir.display(), %release, "an earlier release can open the store now");
         }
         // Another process may have opened the directory since.
-        let _lock = lock::lock(dir)?;
-        if Marker::read(dir)?.is_some_and(|marker| !logs::are_in_segments(&marker)) {
-            logs::remove(dir)?;
-            snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
+        let _lock = Lock::to_write(dir)?;
+        match marker_of(dir)?.format {
+            ..SEGMENTS => {
+                logs::remove(dir)?;
+                snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
+            }
+            SEGMENTS..=SNAPSHOT_FILES => logs::remove_evidence::<C>(dir)?,
+            _ => return Ok(()),
         }
-        Ok(())
+        Ok(evidence::remove(&System, dir).map_err(|e| OpenError::io(dir, "removing its evidence", e))?)
     }
 
-    async fn copy_to_sled(&self) -> Result<(), GoBackError> {
-        if self.handle.logs.has_lost_votes() {
-            let reason =
-                "its log has lost votes: remove the node, and let it join again with an empty directory";
-            return Err(StorageError::message("going back", reason).into());
+    /// The oldest release that understands all that the store holds.
+    async fn release_allowed(&self) -> Result<Release, GoBackError> {
+        if self.has_lost_votes() {
+            return Err(GoBackError::SetBack);
         }
-        let groups = self.groups()?;
-        for group in &groups {
-            let version = self.membership(*group).await?.membership.version();
-            if version > ClusterVersion::FIRST {
-                return Err(GoBackError::Raised { version });
+        let mut version = ClusterVersion::FIRST;
+        for group in self.groups()?.into_iter().chain(self.snapshot_groups()) {
+            if self.log(group).log_state().await?.vote.is_contradicted() {
+                return Err(GoBackError::Contradicted { group });
             }
+            version = version.max(self.membership(group).await?.membership.version());
         }
+        match version {
+            ClusterVersion::FIRST => Ok(Release::V0_1),
+            version if version <= ClusterVersion::SESSIONS => Ok(Release::V0_2),
+            version => Err(GoBackError::Raised { version }),
+        }
+    }
+
+    /// Copies logs and snapshots into sled. They are durable when this returns.
+    async fn copy_to_sled(&self) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
         // What an upgrade or an earlier attempt has left.
         loop {
-            let removable = old_data::removable(shared.db(), &shared.limits);
+            let removable = old_data::removable(&shared.db(), &shared.limits);
             match removable.map_err(|e| shared.read_failed("what an upgrade left", e))? {
                 keys if keys.is_empty() => break,
                 keys => shared.queue.write(keys).await?,
             }
         }
         let mut output = Output { shared, batch: Vec::new(), bytes: 0, pending: VecDeque::new() };
-        for group in groups {
+        for group in self.groups()? {
             self.copy_log(group, &mut output).await?;
         }
-        for group in self.snapshots.groups() {
+        for group in self.snapshot_groups() {
             self.copy_snapshot(group, &mut output).await?;
         }
         output.submit();
-        output.wait_until(0).await?;
-        shared.change_marker(|marker| marker.format = FIRST_FORMAT)?;
-        Ok(())
+        output.wait_until(0).await
     }
 
     async fn copy_log(&self, group: u64, output: &mut Output<'_>) -> Result<(), StorageError> {

@@ -44,6 +44,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     }
 
     async fn clear(&self, group: u64) -> Result<(), StorageError> {
+        self.handle.shared.check_writable()?;
         self.handle.logs.remove(group).await?;
         SledStore::snapshots(self, group).remove_all().await
     }

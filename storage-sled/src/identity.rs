@@ -13,7 +13,6 @@ use openraft_log_store::system::locked;
 use crate::error::OpenError;
 use crate::format;
 use crate::marker::{Marker, Stage};
-use crate::shared::SharedStore;
 use crate::store::SledStore;
 
 /// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a second
@@ -33,16 +32,19 @@ pub(crate) struct IdentityState<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> IdentityState<C> {
     /// Writes the identity of a directory that is being created.
-    pub(crate) fn create(shared: &SharedStore, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
+    pub(crate) fn create(dir: &Path, db: &sled::Db, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
         let value = format::seal_value(format::IDENTITY, &new);
-        shared.db().insert(format::IDENTITY, value).map_err(|e| damaged(&shared.dir, &e))?;
+        db.insert(format::IDENTITY, value).map_err(|e| damaged(dir, &e))?;
         Ok(Self { base: new, cluster_id: Mutex::new(None), peers: Mutex::new(BTreeMap::new()) })
     }
 
+    pub(crate) fn replica(&self) -> ReplicaOf<C> {
+        self.base.replica
+    }
+
     /// Reads the identity and compares it with the marker.
-    pub(crate) fn load(shared: &SharedStore, marker: &Marker) -> Result<Self, OpenError> {
-        let db = shared.db();
-        let damaged = |cause: &dyn Display| damaged(&shared.dir, cause);
+    pub(crate) fn load(dir: &Path, db: &sled::Db, marker: &Marker) -> Result<Self, OpenError> {
+        let damaged = |cause: &dyn Display| damaged(dir, cause);
         let value = db.get(format::IDENTITY).map_err(|e| damaged(&e))?;
         let value = value.ok_or_else(|| damaged(&"it is missing from the database"))?;
         let found: Identity<C::NodeId> =

@@ -5,50 +5,87 @@
 //! and adds the name of its host for the operator. Only the lock itself counts; its text may be missing or damaged.
 
 use std::fs::{self, File, TryLockError};
-use std::io::Write;
-use std::path::Path;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use openraft_log_store::system::private_file;
+use openraft_log_store::system::{inherit_owner, private_file};
 
 use crate::error::OpenError;
 use crate::marker::LOCK_FILE;
+use crate::owner;
 use crate::store::draw_id;
 
 /// How often, and at which interval, opening is retried while this process still closes an earlier handle.
 pub(crate) const WIND_UP_TRIES: u32 = 100;
 pub(crate) const WIND_UP_PAUSE: Duration = Duration::from_millis(10);
 
-/// Locks the directory. Writes a description of this process into the lock file, for the error of any other process.
-pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
-    let path = dir.join(LOCK_FILE);
-    let mut file = private_file()
-        .create(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(|e| OpenError::io(dir, "opening its lock", e))?;
+/// The lock on a directory. It is released when this value is dropped.
+pub(crate) struct Lock {
+    /// The directory, if it may be changed.
+    changed: Option<PathBuf>,
+    _file: Option<File>,
+}
+
+impl Lock {
+    /// Keeps everybody else away. Writes a description of this process into the lock file, for the error of any other process.
+    pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
+        let path = dir.join(LOCK_FILE);
+        let opened = private_file().create(true).truncate(false).open(&path);
+        let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock", e))?;
+        inherit_owner(&path);
+        let text = acquire(dir, &file, File::try_lock)?.text();
+        // A full disk may not take the text. It is better to name nobody than the process before.
+        let written = file.write_all(text.as_bytes()).map_or(0, |()| text.len() as u64);
+        let _ = file.set_len(written);
+        Ok(Self { changed: Some(dir.to_owned()), _file: Some(file) })
+    }
+
+    /// Keeps away those who write, and changes nothing. A directory without a lock file is not in use.
+    pub(crate) fn to_read(dir: &Path) -> Result<Self, OpenError> {
+        let file = match File::open(dir.join(LOCK_FILE)) {
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Self { changed: None, _file: None }),
+            file => file.map_err(|e| OpenError::io(dir, "opening its lock", e))?,
+        };
+        acquire(dir, &file, File::try_lock_shared)?;
+        Ok(Self { changed: None, _file: Some(file) })
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some(dir) = &self.changed {
+            owner::restore(dir);
+        }
+    }
+}
+
+/// Locks `file` by `try_lock`, and returns the description of this process.
+fn acquire(
+    dir: &Path,
+    file: &File,
+    try_lock: fn(&File) -> Result<(), TryLockError>,
+) -> Result<Holder, OpenError> {
     let own = Holder::this_process(dir)?;
     let mut tries = WIND_UP_TRIES;
     loop {
-        match file.try_lock() {
-            Ok(()) => break,
+        match try_lock(file) {
+            Ok(()) => return Ok(own),
             Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
-            Err(TryLockError::WouldBlock) => {
-                let holder = Holder::parse(&fs::read(&path).unwrap_or_default());
-                // A cancelled read, or a completion that held the last handle, may still be running.
-                if holder.name != own.name || tries == 0 {
-                    return Err(holder.refuses(&own, dir));
-                }
-                tries -= 1;
-                std::thread::sleep(WIND_UP_PAUSE);
-            }
+            Err(TryLockError::WouldBlock) => {}
         }
+        // Readers leave the text of the last process that wrote.
+        let is_read = file.try_lock_shared().is_ok() && file.unlock().is_ok();
+        let text = if is_read { Vec::new() } else { fs::read(dir.join(LOCK_FILE)).unwrap_or_default() };
+        let holder = Holder::parse(&text);
+        // A cancelled read, or a completion that held the last handle, may still be running.
+        if (holder.name != own.name && !is_read) || tries == 0 {
+            return Err(holder.refuses(&own, dir));
+        }
+        tries -= 1;
+        std::thread::sleep(WIND_UP_PAUSE);
     }
-    file.set_len(0)
-        .and_then(|()| file.write_all(own.text().as_bytes()))
-        .map_err(|e| OpenError::io(dir, "writing its lock", e))?;
-    Ok(file)
 }
 
 /// A process, as the text of a lock describes it. What is unknown is 0 or empty.

@@ -5,13 +5,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use openraft_adapters::engine::RaftEntry;
+use openraft_adapters::engine::{RaftEntry, SavedVote};
 use openraft_adapters::{
     EntryRange, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage, RaftTypeConfig, ReadError,
     SavedVoteOf, StorageError, StoredMembershipOf,
 };
 use openraft_log_store::GroupLog;
 
+use crate::queue::{Submission, Work};
 use crate::store::Handle;
 
 /// The durable log of one group, returned by [`SledStore::log`](crate::SledStore::log). The store stays open as long as
@@ -37,12 +38,27 @@ impl<C: RaftTypeConfig> SledLog<C> {
     pub(crate) fn new(handle: Arc<Handle<C>>, group: u64) -> Self {
         Self { log: handle.logs.log(group), handle, group }
     }
+
+    /// Submits a write by `submit`. The write to a frozen store goes to sled's writer instead, which refuses it in its time.
+    fn write(&self, flushed: IoFlushed, submit: impl FnOnce(IoFlushed)) {
+        let shared = &self.handle.shared;
+        match shared.frozen {
+            None => submit(flushed),
+            Some(_) => {
+                shared.queue.submit(Submission { work: Work::Keys(Vec::new()), flushed: Some(flushed) })
+            }
+        }
+    }
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
-        self.log.log_state().await
+        let mut state = self.log.log_state().await?;
+        if self.handle.is_set_back() && !state.vote.is_contradicted() {
+            state.vote = SavedVote::set_back(state.vote.vote);
+        }
+        Ok(state)
     }
 
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
@@ -50,28 +66,37 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
-        self.log.save_vote(vote, flushed);
+        self.write(flushed, |flushed| self.log.save_vote(vote, flushed));
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {
         let versions = entries.runs().filter_map(|run| run.membership().map(|stated| stated.version()));
-        // This writes a file only if the version of the cluster rises beyond what the marker allows: hardly ever.
-        match versions.max().map_or(Ok(()), |version| self.handle.shared.prepare_for(version)) {
-            Ok(()) => self.log.append(entries, flushed),
-            Err(error) => flushed.done(Err(error)),
-        }
+        let version = versions.max();
+        self.write(flushed, |flushed| {
+            // This writes a file only if the version of the cluster rises beyond what the marker allows: hardly ever.
+            match version.map_or(Ok(()), |version| self.handle.shared.prepare_for(version)) {
+                Ok(()) => self.log.append(entries, flushed),
+                Err(error) => flushed.done(Err(error)),
+            }
+        });
     }
 
     fn truncate(&self, since: u64, flushed: IoFlushed) {
-        self.log.truncate(since, flushed);
+        self.write(flushed, |flushed| self.log.truncate(since, flushed));
     }
 
     fn purge(&self, upto: LogIdOf<C>, flushed: IoFlushed) {
-        self.log.purge(upto, flushed);
+        self.write(flushed, |flushed| self.log.purge(upto, flushed));
     }
 
     fn save_committed(&self, committed: LogIdOf<C>) {
-        self.log.save_committed(committed);
+        if self.handle.shared.frozen.is_none() {
+            self.log.save_committed(committed);
+        }
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.handle.is_set_back()
     }
 
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
@@ -83,7 +108,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
     }
 
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        self.log.repair(entries, flushed);
+        self.write(flushed, |flushed| self.log.repair(entries, flushed));
     }
 }
 

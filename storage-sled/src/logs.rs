@@ -9,20 +9,22 @@ use std::fs;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
 
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_adapters::{IoFlushed, RaftLogStorage, RaftTypeConfig, StorageError};
 use openraft_log_store::system::sync_dir;
-use openraft_log_store::{GroupLog, LogOptions, LogStore};
+use openraft_log_store::{GroupLog, LogOptions, LogStore, OpenError as LogError};
 
 use crate::OpenError;
 use crate::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
-use crate::marker::{Marker, SEGMENTS};
+use crate::marker::EVIDENCE;
 use crate::old_logs::{self, Head, OldLogError};
-use crate::shared::SharedStore;
 
-const DIR: &str = "log";
+pub(crate) const DIR: &str = "log";
 /// How many bytes the upgrade submits before it waits for the disk.
 const IN_FLIGHT_BYTES: u64 = 4 << 20;
 
@@ -40,33 +42,77 @@ pub(crate) fn remove(store: &Path) -> Result<(), OpenError> {
     removed.map_err(|e| OpenError::io(store, "removing the segments of the log", e))
 }
 
-/// Opens the segments. With `create` there must be none, and a new log begins.
-pub(crate) fn open<C: RaftTypeConfig>(store: &Path, create: bool) -> Result<LogStore<C>, OpenError> {
+/// Opens the segments of a directory of this format; `None` if nothing is left of them.
+pub(crate) fn open<C: RaftTypeConfig>(
+    store: &Path,
+    format: u32,
+    read_only: bool,
+) -> Result<Option<LogStore<C>>, OpenError> {
     let mut options = LogOptions::default();
-    options.create_if_missing = create;
-    let mut tries = WIND_UP_TRIES;
+    options.create_if_missing = false;
+    options.demand_evidence = format >= EVIDENCE;
+    let open = if read_only { LogStore::open_read_only } else { LogStore::open };
+    match when_free(|| open(&dir(store), options.clone())) {
+        Err(LogError::Missing { .. }) => Ok(None),
+        opened => opened.map(Some).map_err(|error| OpenError::of_log(store, error)),
+    }
+}
+
+/// Begins a new log in `place`, which has none, for the store in `store`.
+pub(crate) fn create<C: RaftTypeConfig>(store: &Path, place: &Path) -> Result<LogStore<C>, OpenError> {
+    let created = when_free(|| LogStore::open(&dir(place), LogOptions::default()));
+    created.map_err(|error| OpenError::of_log(store, error))
+}
+
+/// Removes the log's evidence, which release 0.2.0 does not keep up.
+pub(crate) fn remove_evidence<C: RaftTypeConfig>(store: &Path) -> Result<(), OpenError> {
+    when_free(|| LogStore::<C>::remove_evidence(&dir(store))).map_err(|error| OpenError::of_log(store, error))
+}
+
+/// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle of this process can
+/// still wind up.
+fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
+    for _ in 0..WIND_UP_TRIES {
+        match call() {
+            Err(LogError::InUse { .. }) => thread::sleep(WIND_UP_PAUSE),
+            result => return result,
+        }
+    }
+    call()
+}
+
+/// Marks the logs as set back, and blocks until this is durable.
+pub(crate) fn mark_set_back<C: RaftTypeConfig>(logs: &LogStore<C>) -> Result<(), StorageError> {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    // The caller may be a task of tokio, whose budget would never be renewed here.
+    let mut marking = pin!(tokio::task::coop::unconstrained(logs.mark_set_back()));
     loop {
-        match LogStore::open(&dir(store), options.clone()) {
-            // We hold the lock of the whole directory, so only an earlier handle of this process can still wind up.
-            Err(openraft_log_store::OpenError::InUse { .. }) if tries > 0 => {
-                tries -= 1;
-                std::thread::sleep(WIND_UP_PAUSE);
-            }
-            result => return result.map_err(|error| OpenError::of_log(store, error)),
+        match marking.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => thread::park(),
         }
     }
 }
 
-/// Copies the logs from sled into new segments. They count when the marker is replaced.
-pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &SharedStore) -> Result<LogStore<C>, OpenError> {
-    let dir = &shared.dir;
-    let heads = old_logs::heads::<C>(shared.db()).map_err(|e| OpenError::damaged(dir, e))?;
+/// Copies the logs of the store in `dir` from sled into new segments in `place`. They count when the marker is replaced.
+pub(crate) fn upgrade<C: RaftTypeConfig>(
+    dir: &Path,
+    place: &Path,
+    db: &sled::Db,
+) -> Result<LogStore<C>, OpenError> {
+    let heads = old_logs::heads::<C>(db).map_err(|e| OpenError::damaged(dir, e))?;
     let bytes: u64 = heads.values().map(|head| head.log_bytes).sum();
-    tracing::info!(dir = %dir.display(), groups = heads.len(), bytes, "the logs are moved from sled into segments");
-    remove(dir)?;
-    let logs = open(dir, true)?;
+    tracing::info!(dir = %dir.display(), groups = heads.len(), bytes, "the logs are copied from sled into segments");
+    remove(place)?;
+    let logs = create(dir, place)?;
     for (group, head) in heads {
-        copy(shared.db(), group, &head, &logs.log(group)).map_err(|error| match error {
+        copy(db, group, &head, &logs.log(group)).map_err(|error| match error {
             Failure::Read(error) => OpenError::damaged(dir, error),
             Failure::Write(error) => OpenError::io(dir, "writing segments", std::io::Error::other(error)),
         })?;
@@ -117,9 +163,4 @@ fn wait(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError> {
         let _ = tell.send(result);
     }));
     told.recv().unwrap_or_else(|_| Err(StorageError::message("a write to the log", "it was never completed")))
-}
-
-/// Whether a directory with this marker has its logs in segments.
-pub(crate) fn are_in_segments(marker: &Marker) -> bool {
-    marker.format >= SEGMENTS
 }

@@ -10,30 +10,33 @@
 //! then, neither of this release nor of an earlier one.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterId, ClusterVersion, StoreId};
 
-use openraft_log_store::system::{private_file, sync_dir};
-
-use crate::OpenError;
+use crate::disk::Disk;
+use crate::{OpenError, aside, files};
 
 /// The format of a directory as release 0.1.0 writes it.
 pub(crate) const FIRST_FORMAT: u32 = 3;
 /// The format in which the logs are in segments. Format 4, between the two, had them in sled as format 3, and memberships
 /// could state the version of the cluster.
 pub(crate) const SEGMENTS: u32 = 5;
-/// The format in which the snapshots are in files, too.
+/// The format in which the snapshots are in files, too. Release 0.2.0 writes it.
 pub(crate) const SNAPSHOT_FILES: u32 = 6;
+/// The format in which sled and the log have evidence of how far they have come.
+pub(crate) const EVIDENCE: u32 = 7;
 /// The format of the made-up release after this one.
 #[cfg(feature = "next-release")]
-const MADE_UP: u32 = 7;
+const MADE_UP: u32 = 1000;
 
-/// The newest format that this release opens.
-const NEWEST_FORMAT: u32 = format_for(ClusterVersion::NEWEST);
+/// Whether this release opens a directory of this format, which is not older than the first one.
+fn is_known(format: u32) -> bool {
+    format <= EVIDENCE || format == format_for(ClusterVersion::NEWEST)
+}
 
-/// The format of a directory whose node is in a cluster of this version. Data that an earlier release does not
+/// The oldest format that a running node may have in a cluster of this version. Data that an earlier release does not
 /// understand is written only when the cluster has reached this version. From then on, the marker keeps the earlier
 /// release from opening the directory.
 #[cfg_attr(
@@ -48,15 +51,20 @@ const fn format_for(version: ClusterVersion) -> u32 {
     SNAPSHOT_FILES
 }
 
-const FILE: &str = "openraft-store";
+pub(crate) const FILE: &str = "openraft-store";
 const COMPLETE: &str = "complete";
 const CREATING: &str = "creating";
 const RECOVERING: &str = "recovering";
 /// The beginning of the last line, before the checksum.
 const CHECKSUM: &str = "checksum: ";
-const NEW_FILE: &str = "openraft-store.new";
+pub(crate) const NEW_FILE: &str = "openraft-store.new";
 /// The file that is locked while a process has the directory open.
 pub(crate) const LOCK_FILE: &str = "lock";
+/// A restore builds its store in this subdirectory. Beside it, no empty store may be created.
+pub(crate) const RESTORE: &str = "unfinished-restore";
+/// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an empty disk. `rejoin` is
+/// the note of a node that is being replaced.
+const BESIDE_NO_STORE: [&str; 5] = [LOCK_FILE, NEW_FILE, "lost+found", "rejoin", "rejoin.new"];
 
 /// `content`, followed by the line with its checksum.
 pub(crate) fn sealed(content: &str) -> String {
@@ -115,14 +123,14 @@ impl MarkerError {
         let dir = dir.to_owned();
         match self {
             Self::Damaged(reason) => OpenError::damaged(&dir, reason),
-            Self::Newer(found) => OpenError::Newer { dir, found, known: NEWEST_FORMAT },
+            Self::Newer(found) => OpenError::Newer { dir, found, known: EVIDENCE },
             Self::Older(found) => OpenError::Older { dir, found, known: FIRST_FORMAT },
         }
     }
 }
 
 impl Marker {
-    /// The marker of `dir`; `None` if the directory is empty, or if its creation ended before there was a marker.
+    /// The marker of `dir`; `None` if the directory holds no store, and one may be created in it.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
         let text = match fs::read_to_string(dir.join(FILE)) {
             Ok(text) => text,
@@ -146,7 +154,7 @@ impl Marker {
             value(name)?.parse::<u32>().map_err(|_| damaged(format!("has no number in its line {name:?}")))
         };
         let format = number("format")?;
-        if format > NEWEST_FORMAT {
+        if !is_known(format) {
             return Err(MarkerError::Newer(format));
         }
         if format < FIRST_FORMAT {
@@ -181,15 +189,21 @@ impl Marker {
     }
 
     fn none_in(dir: &Path) -> Result<Option<Self>, OpenError> {
-        for entry in fs::read_dir(dir).map_err(|e| OpenError::io(dir, "listing it", e))? {
-            let entry = entry.map_err(|e| OpenError::io(dir, "listing it", e))?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            // Some file systems have `lost+found` in the root of an empty disk.
-            if ![LOCK_FILE, NEW_FILE, "lost+found"].contains(&name.as_str()) {
-                return Err(OpenError::Foreign { dir: dir.to_owned(), found: name });
-            }
+        let listed = files::list(dir, |_| true).map_err(|e| OpenError::io(dir, "listing it", e))?;
+        let names: Vec<_> =
+            listed.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy())).collect();
+        if names.iter().any(|name| aside::is_unfinished(name)) {
+            return Ok(None);
         }
-        Ok(None)
+        // Where a store was set aside, the application may have left its own files.
+        let had_store = names.iter().any(|name| aside::is_finished(name));
+        let is_foreign = |name: &str| {
+            !BESIDE_NO_STORE.contains(&name) && (!had_store || files::is_of_store(name) || name == RESTORE)
+        };
+        match names.iter().find(|name| is_foreign(name)) {
+            Some(name) => Err(OpenError::Foreign { dir: dir.to_owned(), found: name.to_string() }),
+            None => Ok(None),
+        }
     }
 
     /// The content of the file.
@@ -216,18 +230,14 @@ impl Marker {
     }
 
     /// Replaces the marker atomically. The new one is durable when this returns.
-    pub(crate) fn write(&self, dir: &Path) -> Result<(), OpenError> {
-        let text = self.text();
+    pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+        let (old, new) = (dir.join(FILE), dir.join(NEW_FILE));
         let write = || {
-            let mut file = private_file().create(true).truncate(true).open(dir.join(NEW_FILE))?;
-            // Keep the permissions of the old marker. This fails on file systems without permissions.
-            if let Ok(old) = fs::metadata(dir.join(FILE)) {
-                let _ = file.set_permissions(old.permissions());
-            }
-            file.write_all(text.as_bytes())?;
+            let mut file = disk.create(&new, Some(&old))?;
+            file.write_at(self.text().as_bytes(), 0)?;
             file.sync_all()?;
-            fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
-            sync_dir(dir)
+            disk.rename(&new, &old)?;
+            disk.sync_dir(dir)
         };
         write().map_err(|e| OpenError::io(dir, format!("writing {FILE}"), e))
     }

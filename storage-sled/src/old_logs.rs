@@ -74,6 +74,11 @@ pub(crate) fn heads<C: RaftTypeConfig>(db: &sled::Db) -> Result<LiteMap<u64, Hea
     }
 }
 
+/// About how many bytes all logs have; 0 if they cannot be read.
+pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
+    heads::<C>(db).map_or(0, |heads| heads.values().map(|head| head.log_bytes).fold(0, u64::saturating_add))
+}
+
 /// The entry `indexes.start`, and those of `indexes` that are in the same record.
 pub(crate) fn read<C: RaftTypeConfig>(
     db: &sled::Db,

@@ -4,11 +4,14 @@
 //! A snapshot has a number, a manifest, and its content in chunks of the same size. Each group has a small value with the number
 //! of its current snapshot.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
 
 use crate::OpenError;
+use crate::disk::Disk;
 use crate::format::{self, Damage};
-use crate::shared::SharedStore;
 use crate::snapshot_dir;
 use crate::snapshot_file::{FileWriter, Manifest};
 
@@ -21,31 +24,43 @@ enum OldSnapshotError {
     Damaged(#[from] Damage),
 }
 
-/// Copies the current snapshot of each group into a file. One with a damaged description is lost: its group needs that of
-/// another member. Damaged content stays damaged.
-pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &SharedStore) -> Result<(), OpenError> {
-    let dir = &shared.dir;
+/// How many bytes the current snapshots have, as far as this can be read.
+pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
+    let current = db.scan_prefix(format::snapshot_current_prefix()).map_while(Result::ok);
+    let found = current.filter_map(|(key, value)| find::<C>(db, format::number(&key, 0)?, &key, &value).ok());
+    found.map(|(_, manifest)| manifest.len).fold(0, u64::saturating_add)
+}
+
+/// Copies the current snapshot of each group of the store in `dir` into a file below `place`. One with a damaged description is
+/// lost: its group needs that of another member. Damaged content stays damaged.
+pub(crate) fn upgrade<C: RaftTypeConfig>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    place: &Path,
+    db: &sled::Db,
+) -> Result<(), OpenError> {
     let io = |error| OpenError::io(dir, "moving a snapshot from sled into a file", error);
     // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
-    snapshot_dir::remove(dir).and_then(|()| snapshot_dir::create(dir)).map_err(io)?;
-    for item in shared.db().scan_prefix(format::snapshot_current_prefix()) {
+    snapshot_dir::remove(place).and_then(|()| disk.create_dir(&snapshot_dir::dir(place))).map_err(io)?;
+    for item in db.scan_prefix(format::snapshot_current_prefix()) {
         let (key, value) = item.map_err(|error| OpenError::damaged(dir, error))?;
         let group = format::number(&key, 0).unwrap_or(u64::MAX);
-        let (number, manifest) = match find::<C>(shared, group, &key, &value) {
+        let (number, manifest) = match find::<C>(db, group, &key, &value) {
             Ok(found) => found,
             Err(OldSnapshotError::Damaged(damage)) => {
                 tracing::error!(dir = %dir.display(), group, %damage, "a snapshot is damaged and is not used");
+                // An empty file is a snapshot with a damaged description, too.
+                disk.create(&snapshot_dir::path(place, group, 1), None).map_err(io)?;
                 continue;
             }
             Err(error) => return Err(OpenError::damaged(dir, error)),
         };
-        tracing::info!(dir = %dir.display(), group, bytes = manifest.len, "a snapshot is moved from sled into a file");
-        let mut file = FileWriter::create(snapshot_dir::path(dir, group, 1)).map_err(io)?;
+        tracing::info!(dir = %dir.display(), group, bytes = manifest.len, "a snapshot is copied from sled into a file");
+        let mut file = FileWriter::create(disk.clone(), snapshot_dir::path(place, group, 1)).map_err(io)?;
         let chunk_bytes = manifest.chunk_bytes;
         for chunk in 0..manifest.len.div_ceil(chunk_bytes) {
             let key = format::snapshot_chunk(group, number, chunk);
-            let value =
-                shared.db().get(&key).map_err(|error| OpenError::damaged(dir, error))?.unwrap_or_default();
+            let value = db.get(&key).map_err(|error| OpenError::damaged(dir, error))?.unwrap_or_default();
             let size = (manifest.len - chunk * chunk_bytes).min(chunk_bytes) as usize;
             match format::unseal(&key, &value) {
                 Ok(content) if content.len() == size => file.write(content),
@@ -64,7 +79,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(shared: &SharedStore) -> Result<(), Ope
 
 /// The number and the manifest of the current snapshot, as `key` and `value` name it.
 fn find<C: RaftTypeConfig>(
-    shared: &SharedStore,
+    db: &sled::Db,
     group: u64,
     key: &[u8],
     value: &[u8],
@@ -72,7 +87,7 @@ fn find<C: RaftTypeConfig>(
     let number: u64 = format::unseal_value(key, value)?;
     let keys =
         format::snapshot_manifest(group, number, 0)..=format::snapshot_manifest(group, number, u64::MAX);
-    let bytes = format::unseal_parts(shared.db().range(keys))??;
+    let bytes = format::unseal_parts(db.range(keys))??;
     Ok((number, Manifest::decode(&bytes)?))
 }
 

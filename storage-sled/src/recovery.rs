@@ -4,6 +4,8 @@
 //! membership of this node alone, in a higher term, and the database the new identity; at last the marker is complete again.
 //! Each step can be repeated. If a crash comes between, the same call finishes what was begun, with the same identity.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use openraft_adapters::engine::{
     ClusterId, LeaderId, LogId, LogIdOptionExt, Member, Membership, StoreId, Vote,
 };
@@ -63,6 +65,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// still serve clients among themselves: stop them permanently first. `node` is what the others will know of this node, as its
     /// address. Drop the store afterwards and open it again.
     ///
+    /// The store may be [set back](Self::is_set_back), have lost votes, or have been contradicted: the new cluster begins with what
+    /// is there, and these marks are cleared.
+    ///
     /// # Errors
     /// If a group belongs to no cluster yet, or something cannot be read or written. A recovery that was begun must be finished
     /// by the same call before a node can start.
@@ -70,31 +75,31 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// As after a crash: repeat the call.
     pub async fn found_new_cluster(&self, node: C::Node) -> Result<Identity<C::NodeId>, StorageError> {
-        let (mut groups, records) = (Vec::new(), GroupStore::records(self)?);
-        for group in &self.groups()? {
-            if !self.membership(*group).await?.membership.is_empty() {
-                groups.push(*group);
-            } else if !records.contains_key(group) {
-                return Err(StorageError::message(
-                    format!("recovering {}", self.dir().display()),
-                    format!("group {group} belongs to no cluster yet, so there is nothing to recover"),
-                ));
-            }
-        }
+        let (records, is_set_back) = (GroupStore::records(self)?, self.is_set_back());
+        let groups = self.groups_to_recover(&records).await?;
         let next = self.begin_recovery().await?;
         let old = self.identity();
         let me = ReplicaOf::<C> { store_id: next.store_id, ..old.replica };
-        if self.handle.logs.has_lost_votes() {
-            self.handle.logs.forget_lost_votes().await?;
-        }
-        for group in groups {
-            self.leave_others(group, me, node.clone()).await?;
-            if records.contains_key(&group) {
+        for group in &groups {
+            self.leave_others(*group, me, node.clone()).await?;
+            // A store that is set back may have lost the record.
+            if records.contains_key(group) || (is_set_back && *group != 0) {
                 // It is the first member of a group with another id, as of another cluster.
                 let group_id = Some(next.cluster_id);
                 let record = GroupRecord { store_id: me.store_id, group_id, stage: GroupStage::Led };
-                GroupStore::record(self, group, Some(record)).await?;
+                GroupStore::record(self, *group, Some(record)).await?;
             }
+        }
+        for (group, record) in &records {
+            // The group may have been left since, or its log is lost. A start would create it again, empty.
+            if is_set_back && record.stage == GroupStage::Led && !groups.contains(group) {
+                GroupStore::clear(self, *group).await?;
+                GroupStore::record(self, *group, None).await?;
+            }
+        }
+        // Only now, so that a recovery which is cut short still knows that the records may be behind.
+        if self.has_lost_votes() {
+            self.handle.forget_losses().await?;
         }
         let identity =
             Identity { replica: me, cluster_name: old.cluster_name, cluster_id: Some(next.cluster_id) };
@@ -110,6 +115,42 @@ impl<C: RaftTypeConfig> SledStore<C> {
         .await??;
         tracing::info!(dir = %self.dir().display(), id = %me.node_id, cluster_id = %next.cluster_id, "a new cluster");
         Ok(identity)
+    }
+
+    /// The groups of which the store has a membership, and that have not ended.
+    async fn groups_to_recover(
+        &self,
+        records: &BTreeMap<u64, GroupRecord<C::Node>>,
+    ) -> Result<BTreeSet<u64>, StorageError> {
+        let (logs, is_set_back) = (self.groups()?, self.is_set_back());
+        let mut held = BTreeSet::from_iter(logs.iter().copied().chain(self.snapshot_groups()));
+        if is_set_back {
+            // Its loss must not pass for a program that has no group 0.
+            held.insert(0);
+        }
+        let mut groups = BTreeSet::new();
+        for group in held {
+            let stage = records.get(&group).map(|record| &record.stage);
+            let has_ended = match stage {
+                Some(GroupStage::Destroyed { .. }) => true,
+                Some(GroupStage::Removed) => !logs.contains(&group),
+                _ => false,
+            };
+            if has_ended {
+                continue;
+            }
+            if !self.membership(group).await?.membership.is_empty() {
+                groups.insert(group);
+            } else if stage.is_none() && (group == 0 || !is_set_back) {
+                let reason =
+                    if is_set_back { "has lost its membership" } else { "belongs to no cluster yet" };
+                return Err(StorageError::message(
+                    format!("recovering {}", self.dir().display()),
+                    format!("group {group} {reason}, so there is nothing to recover"),
+                ));
+            }
+        }
+        Ok(groups)
     }
 
     /// Draws the new identity, or finds the one of a recovery that was cut short.

@@ -1,15 +1,18 @@
 //! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the queue.
 
-use std::fs::File;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use openraft_adapters::StorageError;
 use openraft_adapters::engine::ClusterVersion;
 use openraft_log_store::system::locked;
+use tempfile::TempDir;
 
+use crate::database::Database;
+use crate::disk::{self, Disk, SHORTAGE_PAUSE};
+use crate::files::DB;
 use crate::format::SEAL_BYTES;
+use crate::lock::Lock;
 use crate::marker::Marker;
 use crate::metrics::Counters;
 use crate::queue::Queue;
@@ -45,46 +48,68 @@ impl Limits {
             segment_bytes: segment_size as u64,
         }
     }
+
+    /// The room on the disk that must be left before anything is written: sled never recovers from an error of the disk. Between
+    /// two looks it writes a segment at most, and begins the next one.
+    pub(crate) fn room_needed(&self) -> u64 {
+        self.segment_bytes + 2 * self.barrier_bytes
+    }
+
+    /// A snapshot needs twice the room that other writes need: it fails before they have to wait.
+    pub(crate) fn room_for_snapshot(&self) -> u64 {
+        2 * self.room_needed()
+    }
+}
+
+/// Why a store takes no write for as long as it is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Frozen {
+    ReadOnly,
+    /// The disk lacks these bytes for the upgrade, so logs and snapshots are read from a temporary directory.
+    BeforeUpgrade {
+        needed: u64,
+    },
+}
+
+impl Frozen {
+    /// The error for a write to the store in `dir`.
+    pub(crate) fn refusal(self, dir: &Path) -> StorageError {
+        let reason = match self {
+            Self::ReadOnly => "it was opened only to be read".to_owned(),
+            Self::BeforeUpgrade { needed } => format!(
+                "it was opened without the room for its upgrade: start the node again when {} MiB are free",
+                needed.div_ceil(1 << 20)
+            ),
+        };
+        StorageError::message(format!("writing to {}", dir.display()), reason)
+    }
 }
 
 pub(crate) struct SharedStore {
     pub(crate) dir: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) limits: Limits,
     pub(crate) queue: Queue,
     pub(crate) counters: Counters,
+    pub(crate) frozen: Option<Frozen>,
     /// The marker of the directory, equal to the one in its file.
-    marker: Mutex<Marker>,
-    /// `None` only while this value is being dropped.
-    db: Option<sled::Db>,
-    /// Another descriptor of sled's file, for the barrier.
-    barrier: File,
-    /// The lock on the directory. It is released when this value is dropped, after the database was closed.
-    _lock: File,
+    pub(crate) marker: Mutex<Marker>,
+    /// A store that was opened on a full disk has a copy here, until there is room.
+    pub(crate) database: Mutex<Arc<Database>>,
+    /// Holds the logs and snapshots of a frozen store whose directory does not have them in files.
+    pub(crate) _temporary: Option<TempDir>,
+    /// Released after the database was closed.
+    pub(crate) _lock: Lock,
 }
 
 impl SharedStore {
-    pub(crate) fn new(
-        dir: &Path,
-        marker: Marker,
-        db: sled::Db,
-        barrier: File,
-        lock: File,
-        limits: Limits,
-    ) -> Self {
-        Self {
-            dir: dir.to_owned(),
-            limits,
-            queue: Queue::default(),
-            counters: Counters::default(),
-            marker: Mutex::new(marker),
-            db: Some(db),
-            barrier,
-            _lock: lock,
-        }
+    pub(crate) fn db(&self) -> Arc<Database> {
+        locked(&self.database).clone()
     }
 
-    pub(crate) fn db(&self) -> &sled::Db {
-        self.db.as_ref().expect("the database is closed only when `SharedStore` is dropped")
+    /// Fails if the store is frozen.
+    pub(crate) fn check_writable(&self) -> Result<(), StorageError> {
+        self.frozen.map_or(Ok(()), |frozen| Err(frozen.refusal(&self.dir)))
     }
 
     /// Must be called before anything is written that contains `version`. It changes the marker, so that releases which
@@ -103,12 +128,15 @@ impl SharedStore {
 
     /// Changes the marker. The change is durable when this returns.
     pub(crate) fn change_marker(&self, change: impl FnOnce(&mut Marker)) -> Result<(), StorageError> {
+        self.check_writable()?;
         let mut marker = locked(&self.marker);
         let mut changed = marker.clone();
         change(&mut changed);
-        let action = || format!("changing the marker of {}", self.dir.display());
-        changed.write(&self.dir).map_err(|error| StorageError::new(action(), &error))?;
-        *marker = changed;
+        if changed != *marker {
+            let action = || format!("changing the marker of {}", self.dir.display());
+            changed.write(&*self.disk, &self.dir).map_err(|error| StorageError::new(action(), &error))?;
+            *marker = changed;
+        }
         Ok(())
     }
 
@@ -121,43 +149,40 @@ impl SharedStore {
 
     /// The barrier: when this returns, everything that sled has flushed survives a power failure.
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
-        self.barrier.sync_data().map_err(|e| StorageError::new(format!("fdatasync of {}", self.file()), &e))
-    }
-
-    /// The room on the disk that must be left before anything is written: sled never recovers from an error of the disk. Between
-    /// two looks it writes a segment at most, and begins the next one.
-    pub(crate) fn room_needed(&self) -> u64 {
-        self.limits.segment_bytes + 2 * self.limits.barrier_bytes
-    }
-
-    /// A snapshot needs twice the room that other writes need: it fails before they have to wait.
-    pub(crate) fn room_for_snapshot(&self) -> u64 {
-        2 * self.room_needed()
+        self.db().sync().map_err(|e| StorageError::new(format!("fdatasync of {}", self.file()), &e))
     }
 
     /// The room that is left on the disk, in bytes. Unlimited if the system does not say it.
     pub(crate) fn room(&self) -> u64 {
-        rustix::fs::statvfs(&self.dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        disk::room(&self.dir)
+    }
+
+    /// Blocks until `room` says that the disk has `needed` bytes. It fails only if the store is closed meanwhile.
+    pub(crate) fn wait_for_room(&self, room: fn(&Path) -> u64, needed: u64) -> Result<(), StorageError> {
+        let mut told = false;
+        while room(&self.dir) < needed {
+            if !told {
+                tracing::error!(dir = %self.dir.display(), needed, "the disk has no room left: writing waits for it");
+                told = true;
+            }
+            if !self.queue.pause(SHORTAGE_PAUSE) {
+                let action = format!("writing to {}", self.file());
+                return Err(StorageError::message(action, "the disk has no room left"));
+            }
+        }
+        if told {
+            tracing::info!(dir = %self.dir.display(), "the disk has room again");
+        }
+        Ok(())
     }
 
     /// sled's file, for error messages.
     pub(crate) fn file(&self) -> String {
-        self.dir.join("db").display().to_string()
+        self.dir.join(DB).display().to_string()
     }
 
     /// The error if `what` cannot be read because of `cause`.
     pub(crate) fn read_failed(&self, what: impl std::fmt::Display, cause: impl ToString) -> StorageError {
         StorageError::message(format!("reading {what} from {}", self.file()), cause)
-    }
-}
-
-impl Drop for SharedStore {
-    fn drop(&mut self) {
-        // sled syncs again when it is dropped, and panics if that fails. This can happen after a failed barrier.
-        // Nothing depends on this sync, and the callers already have the error of the barrier.
-        let db = self.db.take();
-        if catch_unwind(AssertUnwindSafe(|| drop(db))).is_err() {
-            tracing::error!(dir = %self.dir.display(), "sled panicked while it was closed");
-        }
     }
 }

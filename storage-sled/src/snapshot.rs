@@ -66,6 +66,8 @@ struct SnapshotsState<C: RaftTypeConfig> {
     /// A snapshot that was received completely, but is not installed yet.
     received: Option<Arc<Stored<C>>>,
     next_number: u64,
+    /// Whether the opening has found only snapshots with a damaged description.
+    found_lost: bool,
 }
 
 struct Group<C: RaftTypeConfig> {
@@ -75,8 +77,8 @@ struct Group<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    fn new(current: Option<Arc<Stored<C>>>, next_number: u64) -> Arc<Self> {
-        let state = Mutex::new(SnapshotsState { current, received: None, next_number });
+    fn new(current: Option<Arc<Stored<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
+        let state = Mutex::new(SnapshotsState { current, received: None, next_number, found_lost });
         Arc::new(Self { state, replacing: Mutex::new(()) })
     }
 }
@@ -89,19 +91,21 @@ impl<C: RaftTypeConfig> Registry<C> {
         let mut groups = LiteMap::with_capacity(found.len());
         for (group, Found { current, number }) in found {
             let current = current.map(|file| Stored::new(handle.clone(), file, true));
-            groups.insert(group, Group::new(current, number + 1));
+            let is_lost = current.is_none();
+            groups.insert(group, Group::new(current, number + 1, is_lost));
         }
         Self(Mutex::new(groups))
     }
 
     pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {
-        let of_group = locked(&self.0).entry(group).or_insert_with(|| Group::new(None, 1)).clone();
+        let of_group = locked(&self.0).entry(group).or_insert_with(|| Group::new(None, 1, false)).clone();
         SledSnapshots { handle: handle.clone(), group, of_group }
     }
 
-    /// The groups that have had a snapshot since the store was opened.
+    /// The groups that have a current snapshot, in ascending order.
     pub(crate) fn groups(&self) -> Vec<u64> {
-        locked(&self.0).keys().copied().collect()
+        let groups = locked(&self.0);
+        groups.iter().filter(|(_, group)| locked(&group.state).current.is_some()).map(|(id, _)| *id).collect()
     }
 }
 
@@ -129,6 +133,12 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     /// The current snapshot. Its content can still be read if a newer snapshot replaces it.
     pub fn current(&self) -> Option<Snapshot<C>> {
         locked(&self.of_group.state).current.clone().map(|stored| self.snapshot_of(stored))
+    }
+
+    /// Whether the group has had a snapshot whose description cannot be read any more, and has no other.
+    pub fn is_lost(&self) -> bool {
+        let state = locked(&self.of_group.state);
+        state.found_lost && state.current.is_none()
     }
 
     /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine restores it
@@ -221,15 +231,20 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         drop(old);
     }
 
-    /// Removes all snapshots of the group. Completes when it is durable that there is no current one.
-    pub(crate) async fn remove_all(&self) -> Result<(), StorageError> {
+    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no current one. No state
+    /// machine may use them any more.
+    ///
+    /// # Errors
+    /// If they cannot be removed.
+    pub async fn remove_all(&self) -> Result<(), StorageError> {
         let this = self.clone();
         self.replace(move |shared| {
             let old = {
                 let mut state = locked(&this.of_group.state);
+                state.found_lost = false;
                 (state.current.take(), state.received.take())
             };
-            snapshot_dir::remove_group(&shared.dir, this.group)
+            snapshot_dir::remove_group(&*shared.disk, &shared.dir, this.group)
                 .map_err(|error| failed(shared, "removing", &error))?;
             drop(old);
             Ok(())
@@ -244,6 +259,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     ) -> Result<(), StorageError> {
         let of_group = self.of_group.clone();
         let step = move |shared: &SharedStore| {
+            shared.check_writable()?;
             let _replacing = locked(&of_group.replacing);
             step(shared)
         };

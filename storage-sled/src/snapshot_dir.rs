@@ -6,12 +6,26 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
-use openraft_log_store::system::{create_private_dir, sync_dir};
+use openraft_log_store::system::sync_dir;
 
+use crate::disk::Disk;
+use crate::files;
 use crate::snapshot_file::SnapshotFile;
+
+pub(crate) const DIR: &str = "snapshots";
+
+/// What a start finds in the directory.
+pub(crate) struct Snapshots<C: RaftTypeConfig> {
+    pub(crate) found: LiteMap<u64, Found<C>>,
+    /// The snapshots that are lost, in words.
+    pub(crate) damage: Vec<String>,
+    /// The files that are not needed.
+    obsolete: Vec<PathBuf>,
+}
 
 /// What a start finds of a group.
 pub(crate) struct Found<C: RaftTypeConfig> {
@@ -22,16 +36,11 @@ pub(crate) struct Found<C: RaftTypeConfig> {
 }
 
 pub(crate) fn dir(store: &Path) -> PathBuf {
-    store.join("snapshots")
+    store.join(DIR)
 }
 
 pub(crate) fn path(store: &Path, group: u64, number: u64) -> PathBuf {
     dir(store).join(format!("{group}-{number}"))
-}
-
-/// Creates the directory if it is missing.
-pub(crate) fn create(store: &Path) -> io::Result<()> {
-    create_private_dir(&dir(store))
 }
 
 /// Removes the directory with all snapshots.
@@ -49,59 +58,65 @@ fn numbers(path: &Path) -> Option<(u64, u64)> {
 }
 
 /// Removes the complete snapshots of `group`. It is durable when this returns.
-pub(crate) fn remove_group(store: &Path, group: u64) -> io::Result<()> {
+pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Result<()> {
     let dir = dir(store);
-    for entry in fs::read_dir(&dir)? {
-        let path = entry?.path();
-        if numbers(&path).is_some_and(|(of, _)| of == group) {
-            fs::remove_file(path)?;
-        }
+    for path in files::list(&dir, |name| numbers(Path::new(name)).is_some_and(|(of, _)| of == group))? {
+        disk.remove(&path)?;
     }
-    sync_dir(&dir)
+    disk.sync_dir(&dir)
 }
 
 /// Finds the current snapshot of each group, and removes all others.
-pub(crate) fn load<C: RaftTypeConfig>(store: &Path) -> io::Result<LiteMap<u64, Found<C>>> {
-    let dir = dir(store);
-    create(store)?;
+pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+    disk.create_dir(&dir(store))?;
     // An earlier process may have been killed after it had renamed a file, and before this.
-    sync_dir(&dir)?;
-    let (mut found, mut lost) = (LiteMap::<u64, Found<C>>::new(), Vec::new());
-    for entry in fs::read_dir(&dir)? {
-        let path = entry?.path();
+    disk.sync_dir(&dir(store))?;
+    let snapshots = survey(disk, store)?;
+    snapshots.obsolete.iter().try_for_each(|path| disk.remove(path))?;
+    Ok(snapshots)
+}
+
+/// Finds the current snapshot of each group, and changes nothing.
+pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+    let paths = match files::list(&dir(store), |_| true) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        paths => paths?,
+    };
+    let (mut found, mut lost, mut obsolete) = (LiteMap::<u64, Found<C>>::new(), Vec::new(), Vec::new());
+    for path in paths {
         let Some((group, number)) = numbers(&path) else {
             if path.extension().is_some_and(|extension| extension == "part") {
-                fs::remove_file(&path)?;
+                obsolete.push(path);
             }
             continue;
         };
         let of_group = found.entry(group).or_insert(Found { current: None, number });
         of_group.number = number.max(of_group.number);
-        let snapshot = match SnapshotFile::read(&File::open(&path)?, path.clone()) {
+        let snapshot = match SnapshotFile::read(disk.clone(), &File::open(&path)?, path.clone()) {
             Ok(snapshot) => snapshot,
             Err(error) => {
                 tracing::error!(path = %path.display(), %error, "a snapshot is damaged and is not used");
-                lost.push((group, path));
+                lost.push((group, path, error));
                 continue;
             }
         };
         // Of two that cover the same, the later one counts: it may have replaced one that was damaged.
         let rank =
             |snapshot: &SnapshotFile<C>| (snapshot.manifest.meta.last_log_id, numbers(snapshot.path()));
-        match &of_group.current {
-            Some(current) if rank(current) > rank(&snapshot) => snapshot.remove(),
-            _ => {
-                if let Some(old) = of_group.current.replace(snapshot) {
-                    old.remove();
-                }
-            }
+        let other = match &of_group.current {
+            Some(current) if rank(current) > rank(&snapshot) => Some(snapshot),
+            _ => of_group.current.replace(snapshot),
+        };
+        obsolete.extend(other.map(|other| other.path().to_owned()));
+    }
+    // Keep a damaged snapshot until its group has a later one that is intact: the disk may read it again.
+    let mut damage = Vec::new();
+    for (group, path, error) in lost {
+        if found[&group].current.as_ref().is_some_and(|current| numbers(current.path()) > numbers(&path)) {
+            obsolete.push(path);
+        } else {
+            damage.push(format!("the snapshot {} of group {group} is damaged: {error}", path.display()));
         }
     }
-    // Keep a damaged snapshot until its group has an intact one.
-    for (group, path) in lost {
-        if found[&group].current.is_some() {
-            fs::remove_file(path)?;
-        }
-    }
-    Ok(found)
+    Ok(Snapshots { found, damage, obsolete })
 }

@@ -7,18 +7,19 @@
 //! | manifest | the description and the length of the snapshot, in postcard |
 //! | foot | 16 bytes: the length of the manifest, its CRC-32, and `raftsnap` |
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs::File;
+use std::io;
 use std::mem;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
-use openraft_log_store::system::{locked, private_file, read_at, sync_dir};
+use openraft_log_store::system::{locked, read_at};
 use serde::{Deserialize, Serialize};
 
+use crate::disk::{Disk, DiskFile, with_descriptor};
 use crate::format::{self, Damage};
 
 /// The content in a chunk, in bytes.
@@ -179,17 +180,19 @@ fn part(path: &Path) -> PathBuf {
 /// A file that is being written. It is removed if it is dropped before it is finished. All functions block.
 pub(crate) struct FileWriter {
     encoder: Encoder,
-    file: File,
+    disk: Arc<dyn Disk>,
+    file: Box<dyn DiskFile>,
     path: PathBuf,
+    written: u64,
     unsynced: usize,
     finished: bool,
 }
 
 impl FileWriter {
     /// Begins a snapshot that will have the name `path`.
-    pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
-        let file = private_file().create(true).truncate(true).open(part(&path))?;
-        Ok(Self { encoder: Encoder::default(), file, path, unsynced: 0, finished: false })
+    pub(crate) fn create(disk: Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
+        let file = disk.create(&part(&path), None)?;
+        Ok(Self { encoder: Encoder::default(), disk, file, path, written: 0, unsynced: 0, finished: false })
     }
 
     pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
@@ -213,7 +216,8 @@ impl FileWriter {
     }
 
     fn write_out(&mut self) -> io::Result<()> {
-        self.file.write_all(&self.encoder.out)?;
+        self.file.write_at(&self.encoder.out, self.written)?;
+        self.written += self.encoder.out.len() as u64;
         self.unsynced += self.encoder.out.len();
         self.encoder.out.clear();
         if self.unsynced >= SYNC_BYTES {
@@ -235,14 +239,15 @@ impl FileWriter {
         self.write_out()?;
         self.file.sync_all()?;
         self.finished = true;
-        Ok(SnapshotFile { manifest, path: mem::take(&mut self.path), installed: Mutex::new(false) })
+        let (disk, path) = (self.disk.clone(), mem::take(&mut self.path));
+        Ok(SnapshotFile { manifest, disk, path, installed: Mutex::new(false) })
     }
 }
 
 impl Drop for FileWriter {
     fn drop(&mut self) {
         if !self.finished {
-            remove(&part(&self.path));
+            remove(&*self.disk, &part(&self.path));
         }
     }
 }
@@ -250,6 +255,7 @@ impl Drop for FileWriter {
 /// A snapshot whose file is complete. The file is not kept open: a node can have many groups. All functions block.
 pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
     pub(crate) manifest: Manifest<C>,
+    disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Whether the file has its final name. Locked while it is renamed and while it is opened.
     installed: Mutex<bool>,
@@ -257,9 +263,9 @@ pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> SnapshotFile<C> {
     /// Reads the manifest of the installed snapshot `path`.
-    pub(crate) fn read(file: &File, path: PathBuf) -> Result<Self, FileError> {
+    pub(crate) fn read(disk: Arc<dyn Disk>, file: &File, path: PathBuf) -> Result<Self, FileError> {
         let manifest = manifest(file.metadata()?.len(), &|bytes, at| read_at(file, bytes, at))?;
-        Ok(Self { manifest, path, installed: Mutex::new(true) })
+        Ok(Self { manifest, disk, path, installed: Mutex::new(true) })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -267,31 +273,31 @@ impl<C: RaftTypeConfig> SnapshotFile<C> {
     }
 
     pub(crate) fn open(&self) -> io::Result<File> {
-        let installed = locked(&self.installed);
-        if *installed { File::open(&self.path) } else { File::open(part(&self.path)) }
+        with_descriptor(|| {
+            let installed = locked(&self.installed);
+            if *installed { File::open(&self.path) } else { File::open(part(&self.path)) }
+        })
     }
 
     /// Gives the file its final name. This is atomic, and durable when it returns.
     pub(crate) fn install(&self) -> io::Result<()> {
         let mut installed = locked(&self.installed);
-        fs::rename(part(&self.path), &self.path)?;
+        self.disk.rename(&part(&self.path), &self.path)?;
         *installed = true;
         drop(installed);
-        self.path.parent().map_or(Ok(()), sync_dir)
+        self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
     }
 
     /// Removes the file. Whoever has it open can still read it.
     pub(crate) fn remove(&self) {
         let installed = *locked(&self.installed);
-        if installed { remove(&self.path) } else { remove(&part(&self.path)) }
+        remove(&*self.disk, &if installed { self.path.clone() } else { part(&self.path) });
     }
 }
 
 /// Removes a file that is not needed. If this fails, the next start removes it.
-fn remove(path: &Path) {
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != ErrorKind::NotFound
-    {
+fn remove(disk: &dyn Disk, path: &Path) {
+    if let Err(error) = disk.remove(path) {
         tracing::warn!(path = %path.display(), %error, "a snapshot that is not needed could not be removed");
     }
 }

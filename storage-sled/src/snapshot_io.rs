@@ -3,14 +3,15 @@
 use std::fs::File;
 use std::io;
 use std::mem;
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf, SnapshotSink, SnapshotSource, StorageError};
-use openraft_log_store::system::{in_background, read_at};
+use openraft_log_store::system::{in_background, is_shortage, read_at};
 
+use crate::disk::SHORTAGE_PAUSE;
 use crate::shared::SharedStore;
 use crate::snapshot::{SledSnapshots, Stored};
 use crate::snapshot_dir;
@@ -27,16 +28,32 @@ enum OutputFile {
 
 impl OutputFile {
     /// The file for the next write, if the disk has room for it.
-    fn open(self, shared: &SharedStore) -> io::Result<FileWriter> {
-        let (room, needed) = (shared.room(), shared.room_for_snapshot());
+    fn open(self, shared: &SharedStore, caller: &Weak<()>) -> io::Result<FileWriter> {
+        let (room, needed) = (shared.room(), shared.limits.room_for_snapshot());
         if room < needed {
             let (left, needed) = (room >> 20, needed >> 20);
             return Err(io::Error::other(format!("the disk has {left} MiB left, and must have {needed}")));
         }
         match self {
-            Self::Missing(path) => FileWriter::create(path),
+            Self::Missing(path) => create(shared, &path, caller),
             Self::Open(file) => Ok(file),
             Self::Lost => Err(io::Error::other("an earlier write to it was not completed")),
+        }
+    }
+}
+
+/// Creates the file. While the disk has no inode for it, this waits for as long as the `caller` does.
+fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<FileWriter> {
+    let mut told = false;
+    loop {
+        match FileWriter::create(shared.disk.clone(), path.to_owned()) {
+            Err(error) if is_shortage(&error) && caller.strong_count() > 0 => {
+                if !mem::replace(&mut told, true) {
+                    tracing::error!(path = %path.display(), %error, "the disk takes no new file: a snapshot waits for it");
+                }
+                std::thread::sleep(SHORTAGE_PAUSE);
+            }
+            created => return created,
         }
     }
 }
@@ -101,8 +118,12 @@ impl<C: RaftTypeConfig> Output<C> {
         step: impl FnOnce(&SharedStore, FileWriter) -> io::Result<R> + Send + 'static,
     ) -> Result<R, StorageError> {
         let file = mem::replace(&mut self.file, OutputFile::Lost);
+        // It is dropped with this future.
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
         let work = move |shared: &SharedStore| {
-            file.open(shared).and_then(|file| step(shared, file)).map_err(|error| {
+            shared.check_writable()?;
+            file.open(shared, &caller).and_then(|file| step(shared, file)).map_err(|error| {
                 let dir = snapshot_dir::dir(&shared.dir);
                 StorageError::new(format!("writing a snapshot to {}", dir.display()), &error)
             })

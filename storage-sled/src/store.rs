@@ -1,32 +1,29 @@
 //! `SledStore`: opens a directory as the store of one node, and gives access to its logs, snapshots and notes.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use openraft_adapters::engine::{Replica, StoreId};
+use openraft_adapters::engine::{NodeId, Replica, StoreId};
 use openraft_adapters::{Identity, RaftLogStorage, RaftTypeConfig, StorageError};
 use openraft_log_store::system::{blocking, locked};
 use openraft_log_store::{LogMetrics, LogStore};
 
+use crate::disk::{Disk, System};
 use crate::error::OpenError;
-use crate::files::{self, files_len, open_sled};
-use crate::format;
+use crate::files::{self, files_len};
 use crate::identity::IdentityState;
-use crate::lock::lock;
+use crate::lock::Lock;
 use crate::log::SledLog;
-use crate::logs;
 use crate::marker::{Marker, SNAPSHOT_FILES, Stage};
 use crate::metrics::SledMetrics;
-use crate::old_data;
-use crate::old_snapshots;
+use crate::opening::{Opener, Opening};
 use crate::queue::{Submission, Work};
-use crate::shared::{Limits, SharedStore};
+use crate::shared::SharedStore;
 use crate::snapshot::{Registry, SledSnapshots};
-use crate::snapshot_dir;
-use crate::writer::Writer;
+use crate::{aside, format, logs, old_data, snapshot_dir};
 
 const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 
@@ -68,14 +65,18 @@ pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) identity: IdentityState<C>,
     pub(crate) snapshots: Registry<C>,
+    /// The damage that the opening has found outside the log, in words.
+    pub(crate) found: Vec<String>,
 }
 
 /// Keeps the writer running for as long as anyone may submit.
 pub(crate) struct Handle<C: RaftTypeConfig> {
     /// Closed before `shared`, which unlocks the directory.
-    pub(crate) logs: LogStore<C>,
+    pub(crate) logs: Arc<LogStore<C>>,
     pub(crate) shared: Arc<SharedStore>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// Whether the opening has found a loss. The logs do not know of it if the store is frozen, or still waits for room.
+    has_loss: AtomicBool,
 }
 
 impl<C: RaftTypeConfig> Drop for Handle<C> {
@@ -97,51 +98,46 @@ impl<C: RaftTypeConfig> SledStore<C> {
     ///
     /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still closing.
     ///
+    /// A store on a full disk opens and can be read, and its writes wait for room. One that has lost writes opens too, and
+    /// [is set back](Self::is_set_back).
+    ///
     /// # Errors
     /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node or cluster,
     /// of a newer format, or that is no store at all is left as it is.
     pub fn open(dir: &Path, options: SledOptions<C::NodeId>) -> Result<Arc<Self>, OpenError> {
+        Self::open_on(Arc::new(System), dir, options)
+    }
+
+    pub(crate) fn open_on(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: SledOptions<C::NodeId>,
+    ) -> Result<Arc<Self>, OpenError> {
         check(&options)?;
         if !dir.exists() {
             if !options.create_if_missing {
                 return Err(OpenError::Missing { dir: dir.to_owned() });
             }
-            files::create_dir(dir)?;
+            disk.create_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))?;
         }
         // Check the owner first, so that another node's directory is not even locked.
         check_owner(dir, Marker::read(dir)?, &options)?;
-        let lock = lock(dir)?;
+        let lock = Lock::to_write(dir)?;
+        aside::finish(&*disk, dir)?;
         // Read again, now that nobody else can change it.
-        let (node, cluster) = names(&options);
         let found = check_owner(dir, Marker::read(dir)?, &options)?;
-        match found.filter(|marker| marker.stage != Stage::Creating) {
-            Some(marker) if marker.stage != Stage::Complete => {
-                Err(OpenError::Recovering { dir: dir.to_owned() })
-            }
-            Some(marker) => {
-                let store = Self::open_locked(dir, lock, marker, options.cache_capacity_bytes, None)?;
-                store.remove_old_data()?;
-                Ok(store)
-            }
+        let cache_bytes = options.cache_capacity_bytes;
+        let (marker, new) = match found.filter(|marker| marker.stage != Stage::Creating) {
+            Some(marker) if marker.stage == Stage::Complete => (marker, None),
+            Some(_) => return Err(OpenError::Recovering { dir: dir.to_owned() }),
             None => {
-                let replica = Replica { node_id: options.node_id, store_id: StoreId(draw_id(dir)?) };
-                let marker = Marker {
-                    format: SNAPSHOT_FILES,
-                    stage: Stage::Complete,
-                    node,
-                    cluster,
-                    store: replica.store_id.to_string(),
-                    segment_size: options.segment_size_bytes,
-                };
-                Marker { stage: Stage::Creating, ..marker.clone() }.write(dir)?;
-                files::remove_half_created(dir)?;
-                logs::remove(dir)?;
-                snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
-                files::create_data_files(dir)?;
-                let new = Identity { replica, cluster_name: options.cluster_name, cluster_id: None };
-                Self::open_locked(dir, lock, marker, options.cache_capacity_bytes, Some(new))
+                begin_creation(&*disk, dir, options).map(|(marker, identity)| (marker, Some(identity)))?
             }
-        }
+        };
+        let store = Opening { dir: dir.to_owned(), disk, lock, marker, opener: Opener::Node, cache_bytes }
+            .run(new)?;
+        store.remove_old_data()?;
+        Ok(store)
     }
 
     /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on it meanwhile.
@@ -151,82 +147,47 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Errors
     /// An [`OpenError`], as from [`open`](Self::open).
     pub fn open_existing(dir: &Path) -> Result<Arc<Self>, OpenError> {
-        let store = Self::open_any(dir)?;
+        let store = Self::open_any(dir, Opener::Tool)?;
         store.remove_old_data()?;
         Ok(store)
     }
 
-    /// Like [`open_existing`](Self::open_existing), but what an upgrade has left in sled stays there.
-    pub(crate) fn open_any(dir: &Path) -> Result<Arc<Self>, OpenError> {
+    /// Like [`open_existing`](Self::open_existing), but nothing in the directory changes, whatever its format is, and its disk may be
+    /// read-only. Every write fails. Several readers can have a directory open, but no node can start on it meanwhile.
+    ///
+    /// sled is read from a private copy in the system's temporary directory. A directory of release 0.1.0 has its logs and
+    /// snapshots in sled, so it needs about twice its size there.
+    ///
+    /// # Errors
+    /// An [`OpenError`], as from [`open`](Self::open).
+    pub fn open_read_only(dir: &Path) -> Result<Arc<Self>, OpenError> {
+        Self::open_any(dir, Opener::Reader)
+    }
+
+    /// Opens the directory of any node. What an upgrade has left in sled stays there.
+    pub(crate) fn open_any(dir: &Path, opener: Opener) -> Result<Arc<Self>, OpenError> {
         let exists = || -> Result<Option<Marker>, OpenError> {
             let marker = if dir.exists() { Marker::read(dir)? } else { None };
             Ok(marker.filter(|marker| marker.stage != Stage::Creating))
         };
         let missing = || OpenError::Missing { dir: dir.to_owned() };
         exists()?.ok_or_else(missing)?;
-        let lock = lock(dir)?;
-        let marker = exists()?.ok_or_else(missing)?;
-        Self::open_locked(dir, lock, marker, DEFAULT_CACHE_BYTES, None)
-    }
-
-    /// Opens a directory that this process has locked. With `new` it is one that is being created, for this identity.
-    fn open_locked(
-        dir: &Path,
-        lock: File,
-        marker: Marker,
-        cache_bytes: u64,
-        new: Option<Identity<C::NodeId>>,
-    ) -> Result<Arc<Self>, OpenError> {
-        let created = new.is_some();
-        if !created {
-            files::remove_half_written(dir)?;
-            files::read_from_device(dir)
-                .map_err(|e| OpenError::io(dir, "writing what an earlier process left", e))?;
-            files::check_readable(dir)?;
-        }
-        let segment_size = marker.segment_size;
-        let db = open_sled(dir, cache_bytes, segment_size)?;
-        let barrier = File::open(dir.join("db")).map_err(|e| OpenError::io(dir, "opening sled's file", e))?;
-        let limits = Limits::of_segment(segment_size);
-        let shared = Arc::new(SharedStore::new(dir, marker.clone(), db, barrier, lock, limits));
-
-        let identity = match new {
-            Some(identity) => IdentityState::create(&shared, identity)?,
-            None => IdentityState::load(&shared, &marker)?,
-        };
-        let mut writer = Writer::new(shared.clone());
-        writer.finish_open().map_err(|e| OpenError::io(dir, "writing", io::Error::other(e)))?;
-        files::sync_files(dir).map_err(|e| OpenError::io(dir, "syncing it", e))?;
-        let logs = if created || logs::are_in_segments(&marker) {
-            logs::open(dir, created)?
+        let lock = if opener == Opener::Reader {
+            Lock::to_read(dir)?
         } else {
-            logs::upgrade(&shared)?
+            let lock = Lock::to_write(dir)?;
+            aside::finish(&System, dir)?;
+            lock
         };
-        if created {
-            marker.write(dir)?;
-        } else if marker.format < SNAPSHOT_FILES {
-            old_snapshots::upgrade::<C>(&shared)?;
-            // From here on, the files are the valid copy, and the data in sled is obsolete.
-            let changed = shared.change_marker(|marker| marker.format = SNAPSHOT_FILES);
-            changed.map_err(|e| OpenError::io(dir, "replacing its marker", io::Error::other(e)))?;
-        }
-        let found = snapshot_dir::load(dir).map_err(|e| OpenError::io(dir, "reading its snapshots", e))?;
-        let thread = std::thread::Builder::new()
-            .name("sled-writer".to_owned())
-            .spawn(move || writer.run())
-            .map_err(|e| OpenError::io(dir, "starting a thread", e))?;
-        tracing::info!(
-            dir = %dir.display(), id = %marker.node, store_id = %marker.store, created, "store opened"
-        );
-        let handle = Arc::new(Handle { logs, shared, thread: Mutex::new(Some(thread)) });
-        let snapshots = Registry::new(&handle, found);
-        Ok(Arc::new(Self { handle, identity, snapshots }))
+        let marker = exists()?.ok_or_else(missing)?;
+        let (disk, cache_bytes) = (Arc::new(System), DEFAULT_CACHE_BYTES);
+        Opening { dir: dir.to_owned(), disk, lock, marker, opener, cache_bytes }.run(None)
     }
 
     /// Lets the writer remove what an upgrade has left in sled.
     fn remove_old_data(&self) -> Result<(), OpenError> {
         let shared = &self.handle.shared;
-        let left = old_data::removable(shared.db(), &shared.limits);
+        let left = old_data::removable(&shared.db(), &shared.limits);
         if !left.map_err(|e| OpenError::damaged(&shared.dir, e))?.is_empty() {
             shared.queue.submit(Submission { work: Work::RemoveOldData, flushed: None });
         }
@@ -241,6 +202,33 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// The snapshots of `group`.
     pub fn snapshots(&self, group: u64) -> SledSnapshots<C> {
         self.snapshots.group(&self.handle, group)
+    }
+
+    /// The groups that have a snapshot, in ascending order.
+    pub fn snapshot_groups(&self) -> Vec<u64> {
+        self.snapshots.groups()
+    }
+
+    /// Whether the store has lost writes that it had acknowledged, in its logs or in sled. Its node then takes no part in any
+    /// group. The store remembers this until [`found_new_cluster`](Self::found_new_cluster).
+    pub fn is_set_back(&self) -> bool {
+        self.handle.is_set_back()
+    }
+
+    /// Whether votes may be lost: a part of the log cannot be read, or the store [is set back](Self::is_set_back).
+    pub fn has_lost_votes(&self) -> bool {
+        self.handle.logs.has_lost_votes() || self.is_set_back()
+    }
+
+    /// What was found damaged or missing when the store was opened, in words for an operator. An opening reads only a part of
+    /// the entries, and of each snapshot only its description.
+    pub fn damage(&self) -> Vec<String> {
+        self.found.iter().cloned().chain(self.handle.logs.damage().iter().map(ToString::to_string)).collect()
+    }
+
+    /// The format of the directory, as its file `openraft-store` states it.
+    pub fn format(&self) -> u32 {
+        self.handle.shared.marker().format
     }
 
     /// A note that the application left under `name`.
@@ -301,7 +289,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
     /// The room that must be left on the disk before a snapshot is written, in bytes.
     pub fn snapshot_room_bytes(&self) -> u64 {
-        self.handle.shared.room_for_snapshot()
+        self.handle.shared.limits.room_for_snapshot()
     }
 
     /// What the directory takes on the disk, in bytes: the lengths of its files.
@@ -316,6 +304,26 @@ impl<C: RaftTypeConfig> SledStore<C> {
     pub fn failure(&self) -> Option<StorageError> {
         self.handle.logs.failure().or_else(|| self.handle.shared.queue.failure())
     }
+}
+
+/// Writes the marker of a store that is being created, and removes what an interrupted creation has left. That holds no
+/// acknowledged data.
+fn begin_creation<NID: NodeId>(
+    disk: &dyn Disk,
+    dir: &Path,
+    options: SledOptions<NID>,
+) -> Result<(Marker, Identity<NID>), OpenError> {
+    let (node, cluster) = names(&options);
+    let replica = Replica { node_id: options.node_id, store_id: StoreId(draw_id(dir)?) };
+    let (store, segment_size) = (replica.store_id.to_string(), options.segment_size_bytes);
+    let marker =
+        Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
+    marker.write(disk, dir)?;
+    files::remove(dir, files::is_of_sled)?;
+    logs::remove(dir)?;
+    snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
+    files::create_data_files(disk, dir)?;
+    Ok((marker, Identity { replica, cluster_name: options.cluster_name, cluster_id: None }))
 }
 
 fn check<NID>(options: &SledOptions<NID>) -> Result<(), OpenError> {
@@ -361,6 +369,26 @@ pub(crate) fn draw_id(dir: &Path) -> Result<u128, OpenError> {
 }
 
 impl<C: RaftTypeConfig> Handle<C> {
+    pub(crate) fn new(
+        logs: Arc<LogStore<C>>,
+        shared: Arc<SharedStore>,
+        thread: JoinHandle<()>,
+        has_loss: bool,
+    ) -> Self {
+        Self { logs, shared, thread: Mutex::new(Some(thread)), has_loss: has_loss.into() }
+    }
+
+    pub(crate) fn is_set_back(&self) -> bool {
+        self.has_loss.load(Ordering::Relaxed) || self.logs.is_set_back()
+    }
+
+    /// From now on, it does not matter what the store has lost. Completes when this is durable.
+    pub(crate) async fn forget_losses(&self) -> Result<(), StorageError> {
+        self.logs.forget_lost_votes().await?;
+        self.has_loss.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Runs `work` on a blocking thread. The store stays open until it is done.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,

@@ -1,7 +1,7 @@
 //! The writer: the only thread that changes the database.
 //!
 //! It works in rounds. In each round, it takes the writes that wait, and passes them to sled in atomic batches. Then it
-//! calls sled's flush and one barrier (`fdatasync`), and completes the writes in order.
+//! calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`, and completes the writes in order.
 //!
 //! **At most one segment is written between two barriers.** sled depends on this after a power failure, in two ways.
 //! First, it overwrites a freed segment as soon as the segment with the moved data was synced, but only with sled's own
@@ -21,20 +21,19 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
-use openraft_adapters::{StorageError, panic_text};
+use openraft_adapters::{IoFlushed, StorageError, panic_text};
 
+use crate::evidence::{self, Evidence, Latest};
 use crate::metrics::Counters;
-use crate::old_data;
 use crate::queue::{Submission, Taken, Work, Write};
-use crate::shared::{Limits, SharedStore};
+use crate::shared::{Frozen, Limits, SharedStore};
+use crate::tally::Tally;
+use crate::{disk, format, old_data};
 
 /// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for the last.
 const ROUND_BYTES: u64 = 2 << 20;
 const ROUND_SUBMISSIONS: usize = 4096;
-/// The pause before the writer looks again whether the disk has room.
-const ROOM_PAUSE: Duration = Duration::from_millis(500);
 
 /// The keys that one atomic batch changes. A later change of a key replaces the earlier one.
 #[derive(Default)]
@@ -64,28 +63,39 @@ pub(crate) struct Writer {
     barrier_at: u64,
     /// There may be logs and snapshots in sled that are not needed any more.
     old_data: bool,
-    /// Set when the store is open. Opening it does not wait: it reports that there is no room.
-    waits_for_room: bool,
+    /// The tally of all batches that were passed to sled.
+    tally: Tally,
+    evidence: Evidence,
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<SharedStore>) -> Self {
-        let barrier_at = shared.position();
-        Self { shared, set: WriteSet::default(), barrier_at, old_data: false, waits_for_room: false }
-    }
-
     /// Makes everything in the database durable. This is always necessary: if an earlier process was killed, some of its data
     /// may be only in the page cache, and from now on this data counts as stored.
-    pub(crate) fn finish_open(&mut self) -> Result<(), StorageError> {
-        self.flush()?;
-        self.shared.sync()?;
-        self.barrier_at = self.shared.position();
-        Ok(())
+    ///
+    /// `latest` is the evidence with which the database agrees. Without it, tally and evidence begin anew with what the database holds.
+    pub(crate) fn open(shared: Arc<SharedStore>, latest: Option<Latest>) -> Result<Self, StorageError> {
+        let (db, disk, dir) = (shared.db(), &*shared.disk, &shared.dir);
+        let failed = |cause| StorageError::new(format!("writing to {}", shared.file()), &cause);
+        let tally = if latest.is_some() { Tally::stored(&db) } else { Tally::anew(&db) };
+        if latest.is_none() {
+            db.insert(format::TALLY, tally.sealed()).map_err(failed)?;
+        }
+        db.flush().map_err(failed)?;
+        shared.sync()?;
+        let evidence = match latest {
+            Some(latest) => Evidence::open(disk, dir, latest),
+            None => Evidence::create(disk, dir, tally.batches),
+        };
+        let evidence = evidence.map_err(|cause| evidence_failed(&shared, &cause))?;
+        let barrier_at = shared.position();
+        let mut writer =
+            Self { shared, set: WriteSet::default(), barrier_at, old_data: false, tally, evidence };
+        writer.record_evidence()?;
+        Ok(writer)
     }
 
     /// Runs until the store is closed.
     pub(crate) fn run(mut self) {
-        self.waits_for_room = true;
         loop {
             match self.shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, self.old_data) {
                 Taken::Submissions(submissions) => self.guarded(submissions),
@@ -108,12 +118,7 @@ impl Writer {
             work.push(submission.work);
         }
         let result = self.unless_failed(|writer| writer.round(work));
-        for completion in completions {
-            let outcome = result.clone();
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| completion.done(outcome))) {
-                tracing::error!(panic = panic_text(&*panic), "the completion of a write panicked");
-            }
-        }
+        completions.into_iter().for_each(|completion| complete(completion, result.clone()));
     }
 
     /// Carries out `step`, unless the store has failed before. If `step` fails or panics, the store has failed.
@@ -129,8 +134,7 @@ impl Writer {
             Err(StorageError::message(self.action(), format!("it panicked: {}", panic_text(&*panic))))
         });
         if let Err(cause) = &result {
-            tracing::error!(dir = %self.shared.dir.display(), %cause, "the store has failed and stops writing");
-            self.shared.queue.fail(cause);
+            fail(&self.shared, cause);
         }
         result
     }
@@ -152,6 +156,7 @@ impl Writer {
         }
         self.finish_batch()?;
         self.barrier()?;
+        self.record_evidence()?;
         let counters = &self.shared.counters;
         Counters::add(&counters.submissions, count as u64);
         Counters::add(&counters.rounds, 1);
@@ -161,7 +166,7 @@ impl Writer {
     /// Removes a part of the logs and snapshots that are still in sled. No caller waits for this, so it needs no barrier. Returns whether
     /// there may be more.
     fn remove_old_data(&mut self) -> Result<bool, StorageError> {
-        let removable = old_data::removable(self.shared.db(), &self.shared.limits);
+        let removable = old_data::removable(&self.shared.db(), &self.shared.limits);
         let keys = removable.map_err(|e| self.failed(&e))?;
         let more = !keys.is_empty();
         keys.into_iter().for_each(|write| self.set.add(write, &self.shared.limits));
@@ -179,14 +184,15 @@ impl Writer {
         if set.writes.is_empty() {
             return Ok(());
         }
-        if self.waits_for_room {
-            self.wait_for_room()?;
-        }
+        self.shared.wait_for_room(disk::room, self.shared.limits.room_needed())?;
         let counters = &self.shared.counters;
         Counters::add(&counters.batches, 1);
         Counters::add(&counters.payload_bytes, set.bytes as u64);
-        let mut batch = sled::Batch::default();
-        for (key, value) in set.writes {
+        let (writes, mut batch) = (Vec::from_iter(set.writes), sled::Batch::default());
+        if self.tally.count(&self.shared.db(), &writes).map_err(|e| self.failed(&e))? {
+            batch.insert(format::TALLY, self.tally.sealed());
+        }
+        for (key, value) in writes {
             match value {
                 Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
@@ -200,23 +206,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits until the disk has room for the next batch. It fails only if the store is closed meanwhile.
-    fn wait_for_room(&self) -> Result<(), StorageError> {
-        let needed = self.shared.room_needed();
-        let mut told = false;
-        while self.shared.room() < needed {
-            if !told {
-                tracing::error!(dir = %self.shared.dir.display(), needed, "the disk has no room left: writing waits for it");
-                told = true;
-            }
-            if !self.shared.queue.pause(ROOM_PAUSE) {
-                return Err(StorageError::message(self.action(), "the disk has no room left"));
-            }
-        }
-        if told {
-            tracing::info!(dir = %self.shared.dir.display(), "the disk has room again");
-        }
-        Ok(())
+    /// Must be called only when all batches are durable.
+    fn record_evidence(&mut self) -> Result<(), StorageError> {
+        self.evidence.record(self.tally.batches).map_err(|cause| evidence_failed(&self.shared, &cause))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
@@ -252,53 +244,45 @@ impl Writer {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::fs::File;
-    use std::path::Path;
-    use std::sync::mpsc;
+fn evidence_failed(shared: &SharedStore, cause: &std::io::Error) -> StorageError {
+    StorageError::new(format!("writing to {}", shared.dir.join(evidence::FILE).display()), cause)
+}
 
-    use openraft_adapters::IoFlushed;
+fn fail(shared: &SharedStore, cause: &StorageError) {
+    tracing::error!(dir = %shared.dir.display(), %cause, "the store has failed and stops writing");
+    shared.queue.fail(cause);
+}
 
-    use super::*;
-    use crate::marker::Marker;
-    use crate::shared::Limits;
-
-    openraft_adapters::declare_raft_types!(T: D = Vec<u8>);
-
-    /// A new database whose file accepts all writes, but cannot be synced.
-    fn without_sync(dir: &Path) -> Arc<SharedStore> {
-        const SEGMENT: usize = 1 << 20;
-        let config = sled::Config::new().path(dir).segment_size(SEGMENT).flush_every_ms(None);
-        let (barrier, lock) = (File::open("/dev/null").unwrap(), File::open("/dev/null").unwrap());
-        let (marker, limits) = (Marker::sample(SEGMENT), Limits::of_segment(SEGMENT));
-        Arc::new(SharedStore::new(dir, marker, config.open().unwrap(), barrier, lock, limits))
+fn complete(completion: IoFlushed, result: Result<(), StorageError>) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| completion.done(result))) {
+        tracing::error!(panic = panic_text(&*panic), "the completion of a write panicked");
     }
+}
 
-    #[test]
-    fn a_store_does_not_open_before_what_it_found_and_wrote_is_synced() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::new(without_sync(dir.path()));
-        let error = writer.finish_open().unwrap_err().to_string();
-        assert!(error.starts_with("fdatasync"), "{error}");
-    }
-
-    #[test]
-    fn a_write_whose_barrier_fails_is_not_acknowledged_and_whatever_comes_after_it_fails_too() {
-        let dir = tempfile::tempdir().unwrap();
-        let shared = without_sync(dir.path());
-        let writer = Writer::new(shared.clone());
-        let thread = std::thread::spawn(move || writer.run());
-        for number in 1..=4 {
-            let (tell, told) = mpsc::channel();
-            let flushed = Some(IoFlushed::new(move |result| tell.send(result).unwrap()));
-            let work = Work::Keys(vec![(vec![number], Some(vec![1]))]);
-            shared.queue.submit(Submission { work, flushed });
-            let answer = told.recv_timeout(Duration::from_secs(60)).expect("an answer to every write");
-            let error = answer.unwrap_err().to_string();
-            assert!(error.starts_with("fdatasync"), "{error}");
+/// Takes the place of the writer in a frozen store, until it is closed.
+pub(crate) fn refuse_frozen(shared: &SharedStore, frozen: Frozen) {
+    let refusal = frozen.refusal(&shared.dir);
+    match frozen {
+        // A failed write stops the node. Until another start can do better, it serves what it has.
+        Frozen::BeforeUpgrade { needed } => {
+            refuse_after(
+                shared,
+                &shared.wait_for_room(disk::room_for_files, needed).err().unwrap_or(refusal),
+            );
         }
-        shared.queue.close();
-        thread.join().unwrap();
+        Frozen::ReadOnly => refuse(shared, &refusal),
+    }
+}
+
+/// Takes the place of a writer that could not begin, until the store is closed.
+pub(crate) fn refuse_after(shared: &SharedStore, cause: &StorageError) {
+    fail(shared, cause);
+    refuse(shared, cause);
+}
+
+fn refuse(shared: &SharedStore, cause: &StorageError) {
+    while let Taken::Submissions(submissions) = shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, false) {
+        let completions = submissions.into_iter().filter_map(|submission| submission.flushed);
+        completions.for_each(|completion| complete(completion, Err(cause.clone())));
     }
 }

@@ -20,6 +20,8 @@ fn sh(command: &str) -> String {
 struct Device {
     dir: PathBuf,
     device: String,
+    /// The file with the size of the device's largest request, and what it said before. The setting outlives the device.
+    request_size: (String, String),
 }
 
 impl Device {
@@ -32,8 +34,10 @@ impl Device {
         let device = sh(&format!("losetup -f --show {at}/blocks/device"));
         // The loop driver reports a request as done if a part of it was. So each request is one page.
         let name = device.trim_start_matches("/dev/");
-        fs::write(format!("/sys/block/{name}/queue/max_sectors_kb"), "4").unwrap();
-        let device = Self { dir, device };
+        let setting = format!("/sys/block/{name}/queue/max_sectors_kb");
+        let request_size = (setting.clone(), fs::read_to_string(&setting).unwrap());
+        let device = Self { dir, device, request_size };
+        fs::write(setting, "4").unwrap();
         device.mount();
         device
     }
@@ -66,6 +70,7 @@ impl Drop for Device {
     fn drop(&mut self) {
         let at = self.dir.display();
         let _ = Command::new("umount").arg(format!("{at}/disk")).status();
+        let _ = fs::write(&self.request_size.0, &self.request_size.1);
         let _ = Command::new("losetup").args(["-d", &self.device]).status();
         let _ = Command::new("umount").arg(format!("{at}/blocks")).status();
     }
@@ -112,6 +117,7 @@ async fn what_a_failed_disk_did_not_take_is_not_there_after_a_restart() {
         device.mount();
         open()
     });
+    assert!(!store.is_set_back(), "{:?}", store.damage());
     let found = held(&store);
     println!("{found} notes are found after the restart");
     assert!(found >= next, "{found} of {next} acknowledged notes");

@@ -2,9 +2,8 @@
 
 use openraft_adapters::engine::Vote;
 use openraft_adapters::flushed;
-use openraft_storage_sled::{SledOptions, SledStore};
 
-use crate::support::{T, append, copy, id, meta, open, read_all, run};
+use crate::support::{append, id, open, read_all, run};
 
 #[tokio::test]
 async fn a_refused_write_ends_all_writing_to_its_log_with_the_first_cause_and_harms_no_other_group() {
@@ -42,41 +41,4 @@ async fn a_completion_that_panics_harms_nobody_else() {
         openraft_adapters::IoFlushed::new(|_| panic!("of the caller's own")),
     );
     flushed(|io| log.save_vote(Vote::new(2, 1).into(), io)).await.unwrap();
-}
-
-/// Needs a directory on a disk of some 60 MiB, named in SMALL_DISK: a full disk cannot be had without the privilege to
-/// mount one. `.ci/run` mounts it where it may.
-#[tokio::test]
-#[ignore = "needs a small disk"]
-async fn on_a_full_disk_nothing_more_is_acknowledged_until_there_is_room() {
-    let dir = std::path::PathBuf::from(std::env::var_os("SMALL_DISK").expect("SMALL_DISK names a directory"));
-    let (filler, dir) = (dir.join("filler"), dir.join("store"));
-    let store = SledStore::<T>::open(&dir, SledOptions::new(1, "small")).unwrap();
-    let log = store.log(1);
-    std::fs::write(&filler, vec![1; 30 << 20]).unwrap();
-    let mut acknowledged = 0;
-    // The log has used all the room when it does not answer any more. It may also be slow, which does no harm here.
-    let waiting = loop {
-        let entries = run(1, acknowledged..acknowledged + 10, 10_000);
-        let mut append = Box::pin(flushed(|io| log.append(entries, io)));
-        match tokio::time::timeout(std::time::Duration::from_secs(10), &mut append).await {
-            Ok(result) => result.unwrap(),
-            Err(_) => break append,
-        }
-        acknowledged += 10;
-    };
-    println!("full after {acknowledged} entries");
-    // What a start finds on the full disk.
-    let copied = tempfile::tempdir().unwrap();
-    copy(&dir, copied.path());
-    let found = SledStore::<T>::open(copied.path(), SledOptions::new(1, "small")).unwrap();
-    assert_eq!(read_all(&found.log(1), 0).await.len() as u64, acknowledged);
-    let snapshots = store.snapshots(1);
-    let refused = snapshots.write(meta(3), vec![1; 1 << 20].into()).await.unwrap_err().to_string();
-    assert!(refused.contains("writing a snapshot") && refused.contains("MiB left"), "{refused}");
-    assert_eq!(store.failure(), None);
-    std::fs::remove_file(&filler).unwrap();
-    snapshots.write(meta(3), vec![1; 1 << 20].into()).await.unwrap();
-    waiting.await.unwrap();
-    assert_eq!(read_all(&log, 0).await.len() as u64, acknowledged + 10);
 }

@@ -15,15 +15,18 @@ mod conformance;
 mod damage;
 mod failing_disk;
 mod failure;
+mod full_disk;
 mod groups;
 mod identity;
 mod kill;
 mod opening;
 mod reading;
 mod recovery;
+mod set_back;
 mod sizes;
 mod snapshots;
 mod support;
+mod tools;
 mod upgrade;
 
 /// The log of a group, as the conformance suite opens it again and again.

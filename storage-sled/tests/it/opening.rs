@@ -162,11 +162,13 @@ fn a_directory_of_another_format_is_refused() {
     drop(open(dir.path()));
     let marker = dir.path().join("openraft-store");
     let text = fs::read_to_string(&marker).unwrap();
-    assert!(text.contains("format: 6"));
-    fs::write(&marker, text.replace("format: 6", "format: 99")).unwrap();
+    assert!(text.contains("format: 7"));
+    fs::write(&marker, text.replace("format: 7", "format: 99")).unwrap();
     let (error, _) = refusal(dir.path(), options());
-    assert!(matches!(error, OpenError::Newer { found: 99, known: 6, .. }));
-    fs::write(&marker, text.replace("format: 6", "format: 2")).unwrap();
+    assert!(matches!(error, OpenError::Newer { found: 99, known: 7, .. }));
+    fs::write(&marker, text.replace("format: 7", "format: 8")).unwrap();
+    assert!(matches!(refusal(dir.path(), options()).0, OpenError::Newer { found: 8, .. }));
+    fs::write(&marker, text.replace("format: 7", "format: 2")).unwrap();
     let (error, _) = refusal(dir.path(), options());
     assert!(matches!(error, OpenError::Older { found: 2, known: 3, .. }));
 }

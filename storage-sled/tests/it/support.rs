@@ -1,7 +1,9 @@
 //! Helpers for the tests: types, shortcuts for writing and reading, and direct access to the sled database.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use openraft_adapters::engine::{LogId, Membership, SnapshotMeta, StoreId, StoredMembership};
 use openraft_adapters::flushed;
@@ -107,6 +109,14 @@ pub(crate) fn copy(from: &Path, to: &Path) {
             std::fs::copy(entry.path(), target).unwrap();
         }
     }
+}
+
+/// A directory and everything in it, each with the time of its last change and the checksum of its content.
+pub(crate) fn files(path: &Path) -> BTreeMap<PathBuf, (SystemTime, u32)> {
+    let changed = std::fs::metadata(path).unwrap().modified().unwrap();
+    let content = crc32fast::hash(&std::fs::read(path).unwrap_or_default());
+    let below = std::fs::read_dir(path).into_iter().flatten().flat_map(|entry| files(&entry.unwrap().path()));
+    below.chain([(path.to_owned(), (changed, content))]).collect()
 }
 
 /// The line of the marker that says which releases may open the directory.

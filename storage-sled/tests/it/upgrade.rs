@@ -8,7 +8,8 @@ use openraft_adapters::engine::{
     BasicNode, ClusterVersion, LogId, Membership, SavedVote, StoreId, StoredMembership, Vote,
 };
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IdentityStore, flushed};
-use openraft_storage_sled::{GoBackError, OpenError, SledStore};
+use openraft_log_store::LogStore;
+use openraft_storage_sled::{GoBackError, OpenError, Release, SledStore};
 
 use crate::support::{T, append, copy, format, id, meta, normal, open, options, raw, run};
 
@@ -29,7 +30,7 @@ fn stated(term: u64, index: u64, version: ClusterVersion) -> EntryRange<T> {
 }
 
 /// Logs of every shape: with memberships and leaders, purged, emptied by a purge, and with a vote alone.
-async fn write_logs(dir: &Path) {
+pub(crate) async fn write_logs(dir: &Path) {
     let store = open(dir);
     store.put_app("a", b"note").await.unwrap();
     store.snapshots(2).write(meta(30), vec![7; 100_000].into()).await.unwrap();
@@ -51,8 +52,12 @@ async fn write_logs(dir: &Path) {
 }
 
 /// All that the logs hold, in words.
-async fn content(dir: &Path) -> Vec<String> {
-    let store = open(dir);
+pub(crate) async fn content(dir: &Path) -> Vec<String> {
+    content_of(&open(dir)).await
+}
+
+pub(crate) async fn content_of(store: &SledStore<T>) -> Vec<String> {
+    assert!(!store.is_set_back(), "{:?}", store.damage());
     let mut said = vec![format!("{:?} {:?}", store.identity(), store.get_app("a").unwrap())];
     for group in store.groups().unwrap() {
         let log = store.log(group);
@@ -70,6 +75,30 @@ async fn content(dir: &Path) -> Vec<String> {
     said
 }
 
+/// Gives a directory of this release an earlier format. Versions between the releases had the formats 4 and 5.
+pub(crate) async fn in_format(dir: &Path, number: u32) {
+    if number == 7 {
+        return;
+    }
+    let kept = tempfile::tempdir().unwrap();
+    copy(dir, kept.path());
+    LogStore::<T>::remove_evidence(&kept.path().join("log")).unwrap();
+    go_back(dir).await;
+    for (name, since) in [("log", 5), ("snapshots", 6)] {
+        if number >= since {
+            copy(&kept.path().join(name), &dir.join(name));
+        }
+    }
+    state_format(dir, number);
+}
+
+fn state_format(dir: &Path, number: u32) {
+    let marker = dir.join("openraft-store");
+    let text = fs::read_to_string(&marker).unwrap().replace(&format(dir), &format!("format: {number}"));
+    let (text, _) = text.split_once("checksum: ").unwrap();
+    fs::write(&marker, format!("{text}checksum: {:08x}\n", crc32fast::hash(text.as_bytes()))).unwrap();
+}
+
 #[tokio::test]
 async fn the_way_back_and_the_upgrade_keep_everything() {
     let dir = tempfile::tempdir().unwrap();
@@ -79,12 +108,13 @@ async fn the_way_back_and_the_upgrade_keep_everything() {
     for _ in 0..2 {
         go_back(dir.path()).await;
         assert_eq!(format(dir.path()), "format: 3");
-        for moved in ["log", "snapshots"] {
+        assert_eq!(Release::oldest_for(dir.path()).unwrap(), Some(Release::V0_1));
+        for moved in ["log", "snapshots", "db-evidence"] {
             assert!(!dir.path().join(moved).exists(), "{moved} is removed");
         }
         assert_eq!(raw(dir.path()).scan_prefix([HEAD]).count(), 4);
         assert_eq!(content(dir.path()).await, before);
-        assert_eq!(format(dir.path()), "format: 6");
+        assert_eq!(format(dir.path()), "format: 7");
     }
     go_back(dir.path()).await;
     go_back(dir.path()).await;
@@ -134,9 +164,9 @@ async fn once_the_marker_is_replaced_what_is_left_in_sled_does_not_count() {
     copy(dir.path(), old.path());
     append(&open(dir.path()).log(2), run(5, 50..60, 10)).await;
     let newer = content(dir.path()).await;
-    // As if the upgrade had been cut short before it removed anything.
+    // As if an upgrade to format 6 had been cut short before it removed anything.
     let [from, to] = [dir.path(), old.path()];
-    fs::copy(from.join("openraft-store"), to.join("openraft-store")).unwrap();
+    state_format(to, 6);
     copy(&from.join("log"), &to.join("log"));
     copy(&from.join("snapshots"), &to.join("snapshots"));
     go_back(old.path()).await;
@@ -205,7 +235,7 @@ async fn a_damaged_log_in_sled_is_reported_and_stays_as_it_is() {
 }
 
 #[tokio::test]
-async fn after_the_version_was_raised_there_is_no_way_back() {
+async fn after_the_version_was_raised_the_way_back_leads_to_release_0_2_0() {
     let in_log = tempfile::tempdir().unwrap();
     append(&open(in_log.path()).log(1), stated(1, 0, ClusterVersion::STATED)).await;
     let in_snapshot = tempfile::tempdir().unwrap();
@@ -218,10 +248,24 @@ async fn after_the_version_was_raised_there_is_no_way_back() {
     drop(store);
     for dir in [in_log, in_snapshot] {
         let before = content(dir.path()).await;
-        let refused = SledStore::<T>::go_back(dir.path()).await.unwrap_err();
-        assert!(matches!(refused, GoBackError::Raised { .. }), "{refused}");
-        assert_eq!((format(dir.path()).as_str(), content(dir.path()).await), ("format: 6", before));
+        assert_eq!(Release::oldest_for(dir.path()).unwrap(), None);
+        for _ in 0..2 {
+            go_back(dir.path()).await;
+            assert_eq!(format(dir.path()), "format: 6");
+            assert_eq!(Release::oldest_for(dir.path()).unwrap(), Some(Release::V0_2));
+            assert!(!["db-evidence", "log/evidence-0"].iter().any(|name| dir.path().join(name).exists()));
+        }
+        assert_eq!(content(dir.path()).await, before);
     }
+}
+
+#[tokio::test]
+async fn from_a_version_that_release_0_2_0_does_not_know_there_is_no_way_back() {
+    let dir = tempfile::tempdir().unwrap();
+    append(&open(dir.path()).log(1), stated(1, 0, ClusterVersion(7))).await;
+    let refused = SledStore::<T>::go_back(dir.path()).await.unwrap_err();
+    assert!(matches!(refused, GoBackError::Raised { version: ClusterVersion(7) }), "{refused}");
+    assert_eq!(format(dir.path()), "format: 7");
 }
 
 /// Flips a bit in the middle of the `n`th value of this `kind` in sled.
@@ -240,17 +284,9 @@ async fn a_directory_with_segments_and_with_snapshots_in_sled_is_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     write_logs(dir.path()).await;
     let before = content(dir.path()).await;
-    let segments = tempfile::tempdir().unwrap();
-    copy(&dir.path().join("log"), segments.path());
-    go_back(dir.path()).await;
-    // Versions between the releases had this format.
-    copy(segments.path(), &dir.path().join("log"));
-    let marker = dir.path().join("openraft-store");
-    let text = fs::read_to_string(&marker).unwrap().replace("format: 3", "format: 5");
-    let (text, _) = text.split_once("checksum: ").unwrap();
-    fs::write(&marker, format!("{text}checksum: {:08x}\n", crc32fast::hash(text.as_bytes()))).unwrap();
+    in_format(dir.path(), 5).await;
     assert_eq!(content(dir.path()).await, before);
-    assert_eq!(format(dir.path()), "format: 6");
+    assert_eq!(format(dir.path()), "format: 7");
 }
 
 #[tokio::test]
@@ -274,6 +310,6 @@ async fn what_is_damaged_of_a_snapshot_in_sled_stays_damaged_and_the_rest_is_mov
         }
         assert!((1..=2).contains(&lost), "{lost} chunks are damaged");
         assert_eq!(store.snapshots(2).current().unwrap().source.read_at(0, 400_000).await.unwrap(), whole);
-        assert!(store.snapshots(3).current().is_none());
+        assert!(store.snapshots(3).is_lost());
     }
 }

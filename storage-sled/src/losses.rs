@@ -1,0 +1,50 @@
+//! What an opening finds missing in a directory, beyond what the log store notices itself. A store with such a loss is set back.
+
+use std::path::Path;
+
+use openraft_adapters::{RaftLogStorage, RaftTypeConfig, ReplicaOf};
+use openraft_log_store::LogStore;
+
+use crate::error::OpenError;
+use crate::evidence::{self, Latest};
+use crate::format;
+use crate::snapshot_dir::Snapshots;
+use crate::tally::Tally;
+
+/// Compares the database of a directory that has evidence with it. Returns the evidence, or else the loss.
+pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, String>, OpenError> {
+    let latest = evidence::read(dir).map_err(|e| OpenError::io(dir, "reading its evidence", e))?;
+    Ok(match latest {
+        Some(latest) => Tally::loss(db, latest.batches).map_or(Ok(latest), Err),
+        None => Err(format!("the file {} is damaged or gone, so db may be an older one", evidence::FILE)),
+    })
+}
+
+/// Finds a replica that has a log and no record. In a directory without evidence, only this shows that the database is behind:
+/// the record is written before the log, and removed after it.
+///
+/// A program may also use logs without any records. Then this node has the directory's store id in every group, whereas a
+/// replica with a record has a store id of its own.
+pub(crate) fn of_records<C: RaftTypeConfig>(
+    db: &sled::Db,
+    logs: &LogStore<C>,
+    snapshots: &Snapshots<C>,
+    me: ReplicaOf<C>,
+) -> Option<String> {
+    let store_in = |group: u64| {
+        let snapshot = snapshots.found.get(&group).and_then(|found| found.current.as_ref());
+        let in_snapshot = snapshot.map(|file| file.manifest.meta.membership.clone());
+        let stated = logs.log(group).last_membership().into_iter().chain(in_snapshot);
+        let last = stated.max_by_key(|stored| stored.log_id)?;
+        last.membership.nodes().get(&me.node_id).map(|member| member.store_id)
+    };
+    let lacks_record = |group: &u64| {
+        store_in(*group).is_some_and(|store_id| store_id != me.store_id)
+            && !db.contains_key(format::group(*group)).unwrap_or(false)
+    };
+    if store_in(0) != Some(me.store_id) {
+        return None;
+    }
+    let group = logs.groups().into_iter().find(lacks_record)?;
+    Some(format!("group {group} has a log, and the file db has lost its record"))
+}
