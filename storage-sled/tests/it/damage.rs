@@ -7,6 +7,7 @@ use openraft_adapters::{ReadError, SnapshotMetaOf};
 use openraft_storage_sled::{OpenError, SledSnapshots, SledStore};
 
 use crate::support::{T, append, meta, open, options, run};
+use crate::upgrade::in_format;
 
 /// Flips a bit of the only snapshot. `place` gets the length of its file.
 fn flip(dir: &Path, place: impl Fn(usize) -> usize) {
@@ -19,16 +20,20 @@ fn flip(dir: &Path, place: impl Fn(usize) -> usize) {
 
 #[tokio::test]
 async fn segments_that_are_gone_are_damage_and_no_new_beginning() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(open(dir.path()));
-    let segments = dir.path().join("log");
-    for entry in std::fs::read_dir(&segments).unwrap() {
-        std::fs::remove_file(entry.unwrap().path()).unwrap();
+    for (number, whole_dir) in [(6, false), (6, true), (7, false), (7, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()));
+        in_format(dir.path(), number).await;
+        let segments = dir.path().join("log");
+        std::fs::remove_dir_all(&segments).unwrap();
+        if !whole_dir {
+            std::fs::create_dir(&segments).unwrap();
+        }
+        match SledStore::<T>::open(dir.path(), options()) {
+            Ok(store) => assert!(number == 7 && store.is_set_back()),
+            Err(error) => assert!(number == 6 && matches!(error, OpenError::Damaged { .. }), "{error}"),
+        }
     }
-    let refused = || SledStore::<T>::open(dir.path(), options()).err().unwrap();
-    assert!(matches!(refused(), OpenError::Damaged { .. }), "{}", refused());
-    std::fs::remove_dir_all(&segments).unwrap();
-    assert!(matches!(refused(), OpenError::Damaged { .. }), "{}", refused());
 }
 
 #[tokio::test]
