@@ -1,5 +1,7 @@
 //! The checks that a decoder must pass with any input.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use allocation_counter::measure;
 
 use crate::Decoder;
@@ -28,8 +30,10 @@ pub fn check(decoder: &Decoder, input: &[u8]) {
 
 /// Decodes the input, and checks how much memory this took.
 pub(crate) fn decode(decoder: &Decoder, input: &[u8]) -> Result<Vec<u8>, String> {
-    let mut decoded = Err(String::new());
-    let held = measure(|| decoded = (decoder.decode)(input)).bytes_max;
+    let mut decoded = Ok(Err(String::new()));
+    // A panic must not pass through `measure`, which would take the next call for a nested one, and abort after 64.
+    let held = measure(|| decoded = catch_unwind(AssertUnwindSafe(|| (decoder.decode)(input)))).bytes_max;
+    let decoded = decoded.unwrap_or_else(|panic| resume_unwind(panic));
     let most = decoder.memory_base + decoder.memory_per_byte * input.len() as u64;
     assert!(
         held <= most,

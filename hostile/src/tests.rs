@@ -41,6 +41,16 @@ fn a_good_decoder_passes() {
     feed(&GOOD);
 }
 
+/// As happens while a failing input is made shorter.
+#[test]
+fn a_decoder_may_panic_many_times_in_a_row() {
+    let decoder = Decoder { decode: |_| std::panic::resume_unwind(Box::new("flawed")), ..GOOD };
+    for _ in 0..100 {
+        let panic = std::panic::catch_unwind(|| crate::check(&decoder, &[])).unwrap_err();
+        assert_eq!(panic.downcast_ref(), Some(&"flawed"));
+    }
+}
+
 #[test]
 #[should_panic(expected = "index out of bounds")]
 fn a_panic_is_found() {
