@@ -7,6 +7,7 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
     [
         openraft_adapters::fuzzing::DECODERS,
         openraft_network_http::fuzzing::DECODERS,
+        openraft_log_store::fuzzing::DECODERS,
         openraft_storage_sled::fuzzing::DECODERS,
         openraft_node::fuzzing::DECODERS,
         raft_kv::fuzzing::DECODERS,

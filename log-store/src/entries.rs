@@ -49,7 +49,10 @@ pub(crate) fn read(
                 )
             });
             let of_group = |head: &[u8; HEAD]| head[24..] == group.to_le_bytes();
-            let Some(found) = window.find(at + 1, &[Kind::Entries, Kind::Moved], of_group)? else { break };
+            let Some(found) = window.find(at.saturating_add(1), &[Kind::Entries, Kind::Moved], of_group)?
+            else {
+                break;
+            };
             at = found;
             continue;
         };

@@ -226,10 +226,19 @@ impl Extents {
         self.parts.iter().map(stored).collect()
     }
 
+    /// The extents of a log that ends before `next`.
+    ///
+    /// # Errors
+    /// If they are not in order, or not within the log.
     pub(crate) fn from_record(
         record: Vec<StoredExtent>,
+        next: u64,
         mut segment: impl FnMut(u64) -> Arc<Segment>,
-    ) -> Self {
+    ) -> Result<Self, String> {
+        let bounds = record.iter().flat_map(|stored| [stored.first, stored.end]).chain([next]);
+        if !bounds.is_sorted() || record.iter().any(|stored| stored.first == stored.end) {
+            return Err("the places of a group's entries are not in order".to_owned());
+        }
         let part = |stored: StoredExtent| Extent {
             segment: segment(stored.segment),
             first: stored.first,
@@ -237,7 +246,7 @@ impl Extents {
             bytes: stored.bytes,
             points: stored.points,
         };
-        Self { parts: record.into_iter().map(part).collect(), cut: true }
+        Ok(Self { parts: record.into_iter().map(part).collect(), cut: true })
     }
 }
 

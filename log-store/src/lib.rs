@@ -18,9 +18,10 @@
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
 //!   `readiness`: what the writer needs before a round, and waits for. `pace`: when the writer waits for a busy runtime.
-//! - `rounds`, `recovery`: what a start reads.
+//! - `rounds`, `replay`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
+//! - `fuzzing`: the decoders, for tests with hostile input.
 
 // Simulations use another store, so this crate may do real I/O: it has its own threads and reads on tokio's blocking ones.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -33,6 +34,8 @@ mod entries;
 mod error;
 mod evidence;
 mod extents;
+#[doc(hidden)]
+pub mod fuzzing;
 mod group;
 mod journal;
 mod log;
@@ -44,6 +47,7 @@ mod queue;
 mod readiness;
 mod record;
 mod recovery;
+mod replay;
 mod rounds;
 mod sectors;
 mod segment;

@@ -107,12 +107,18 @@ impl Head {
     /// The head of the record at the position `at`, if the record is whole.
     pub(crate) fn open(seed: Seed, at: u64, record: &[u8]) -> Option<Self> {
         let (head, body) = record.split_first_chunk::<HEAD>()?;
+        let sum = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
+        if Self::stated_len(head) != body.len() || sum != checksum(seed, at, head, [body]) {
+            return None;
+        }
+        Self::unchecked(head)
+    }
+
+    /// What a head states, whether the record is whole or not. `None` if this version does not know its kind.
+    pub(crate) fn unchecked(head: &[u8; HEAD]) -> Option<Self> {
         let word =
             |from: usize| u32::from_le_bytes([head[from], head[from + 1], head[from + 2], head[from + 3]]);
         let long = |from: usize| u64::from(word(from)) | u64::from(word(from + 4)) << 32;
-        if word(0) as usize != body.len() || word(4) != checksum(seed, at, head, [body]) {
-            return None;
-        }
         let kind = Kind::from_number(word(8))?;
         Some(Self { len: word(0), kind, count: word(12), first: long(16), group: long(24) })
     }

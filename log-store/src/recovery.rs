@@ -7,18 +7,16 @@ use std::sync::Arc;
 
 use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
-use openraft_adapters::codec::{EntryHead, decode_value, entry_heads};
 
-use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::disk::{Disk, EVIDENCE};
 use crate::error::{Damage, OpenError};
 use crate::evidence::{Evidence, Reach};
-use crate::extents::{Extents, StoredExtent, Written};
-use crate::group::{Group, Work};
+use crate::group::Group;
 use crate::journal::{Active, Journal};
 use crate::locked;
 use crate::mark::Mark;
-use crate::record::{HEAD, Head, Kind, Seed};
-use crate::rounds::{End, Found, Repeated, Rounds};
+use crate::replay::Replay;
+use crate::rounds::{End, Rounds};
 use crate::segment::{Segment, Use};
 use crate::spares::Spares;
 
@@ -114,8 +112,7 @@ impl<C: RaftTypeConfig> Opened<C> {
 
     /// Carries out the rounds of `segment`. Returns whether it has any.
     fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
-        let mut replay =
-            Replay { segment: segment.clone(), older, groups: Groups::new(), points: 0, mark: Mark::None };
+        let mut replay = Replay::new(segment.clone(), older);
         let mut rounds = Rounds::new(segment);
         let (named, mut is_whole) = (self.journal.evidence.reach(), true);
         let end = loop {
@@ -194,134 +191,4 @@ impl<C: RaftTypeConfig> Opened<C> {
             }
         }
     }
-}
-
-/// Builds the groups from the records of a segment.
-struct Replay<'a, C: RaftTypeConfig> {
-    segment: Arc<Segment>,
-    /// The segments before it, in ascending order.
-    older: &'a [Arc<Segment>],
-    groups: Groups<C>,
-    points: u64,
-    mark: Mark,
-}
-
-impl<C: RaftTypeConfig> Replay<'_, C> {
-    fn record(&mut self, found: Found<'_>) -> Result<(), OpenError> {
-        let Found { at, head, body } = found;
-        let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
-        let group = self.groups.get(&head.group).cloned();
-        let group = group.unwrap_or_else(|| Group::new(head.group));
-        let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
-        let written = Written { segment: &self.segment, at, first, end, bytes: (HEAD + body.len()) as u64 };
-        let work = match head.kind {
-            Kind::Segment | Kind::Round | Kind::Index | Kind::Outline | Kind::Evidence => return Ok(()),
-            Kind::Mark => {
-                self.mark = Mark::of(&head);
-                return Ok(());
-            }
-            Kind::Group => {
-                let group = self.group(head.group, head.count as usize, body).map_err(damaged)?;
-                self.groups.insert(head.group, group);
-                return Ok(());
-            }
-            Kind::Moved => {
-                self.points += locked(&group.index).moved(&written);
-                return Ok(());
-            }
-            Kind::Entries => {
-                locked(&group.state).append(self.heads(at, head, body)?).map_err(damaged)?;
-                self.points += locked(&group.index).append(&written);
-                self.groups.insert(head.group, group);
-                return Ok(());
-            }
-            Kind::Vote => Work::Vote(decode_value(body).map_err(damaged)?),
-            Kind::Truncate => Work::Truncate(first),
-            Kind::Purge => Work::Purge(decode_value(body).map_err(damaged)?),
-            Kind::Committed => Work::Committed(decode_value(body).map_err(damaged)?),
-            Kind::Remove => Work::Remove,
-        };
-        group.change(&work).map_err(|e| damaged(e.to_string()))?;
-        self.points += locked(&group.index).show(&work, &written);
-        self.groups.insert(head.group, group);
-        Ok(())
-    }
-
-    /// A record that the outline of its round repeats.
-    fn repeated(&mut self, Repeated { at, item, is_whole }: &Repeated) -> Result<(), OpenError> {
-        let at = *at;
-        let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
-        let head = item.head().ok_or_else(|| damaged("an outline names an unknown record".to_owned()))?;
-        let holds_entries = matches!(head.kind, Kind::Entries | Kind::Moved);
-        if head.kind == Kind::Entries {
-            let runs = item.runs::<C>().map_err(damaged)?;
-            let group = self.groups.entry(head.group).or_insert_with(|| Group::new(head.group));
-            locked(&group.state).append(runs).map_err(damaged)?;
-            let (first, end) = (head.first, head.first.saturating_add(head.count.into()));
-            let written = Written { segment: &self.segment, at, first, end, bytes: item.record_len() };
-            self.points += locked(&group.index).append(&written);
-        } else {
-            self.record(Found { at, head, body: &item.body })?;
-        }
-        if !is_whole
-            && holds_entries
-            && let Some(group) = self.groups.get(&head.group)
-        {
-            let entries = head.first..head.first.saturating_add(head.count.into());
-            locked(&group.index).damaged.add(entries);
-        }
-        Ok(())
-    }
-
-    /// The entries in a record, without their proposals: those of purged entries may be of a type that the application does
-    /// not know any more.
-    fn heads(&self, at: u64, head: Head, body: &[u8]) -> Result<Vec<EntryHead<C>>, OpenError> {
-        let heads: Result<Vec<_>, _> = entry_heads(body).collect();
-        let heads = heads.map_err(|source| OpenError::Undecodable {
-            file: self.segment.name.clone(),
-            at: crate::sectors::byte_in_file(at),
-            group: head.group,
-            source,
-        })?;
-        if heads.len() != head.count as usize {
-            let what = format!("a record of {} entries holds {}", head.count, heads.len());
-            return Err(self.segment.damaged(at, what).into());
-        }
-        Ok(heads)
-    }
-
-    /// What the segment's beginning says of a group: its state in the first `len` bytes, then its extents.
-    fn group(&self, id: u64, len: usize, body: &[u8]) -> Result<Arc<Group<C>>, String> {
-        let (state, extents) = body.split_at_checked(len).ok_or("a state is longer than its record")?;
-        let extents: Vec<StoredExtent> = decode_value(extents)?;
-        let segment = |number: u64| {
-            let found = self.older.binary_search_by_key(&number, |segment| segment.seed.number);
-            found.map_or_else(|_| Arc::new(missing(number)), |at| self.older[at].clone())
-        };
-        Ok(Group::with(id, decode_value(state)?, Extents::from_record(extents, segment)))
-    }
-}
-
-/// A placeholder for a segment whose file is gone or recycled. This is normal if a later record purges its entries.
-fn missing(number: u64) -> Segment {
-    struct NoFile;
-    impl SegmentFile for NoFile {
-        fn id(&self) -> u64 {
-            0
-        }
-        fn len(&self) -> u64 {
-            0
-        }
-        fn read(&self, _: &mut [u8], _: u64) -> io::Result<()> {
-            Err(io::ErrorKind::NotFound.into())
-        }
-        fn write(&self, _: &[u8], _: u64) -> io::Result<()> {
-            Err(io::ErrorKind::NotFound.into())
-        }
-        fn sync(&self) -> io::Result<()> {
-            Err(io::ErrorKind::NotFound.into())
-        }
-    }
-    let name = format!("the log's segment {number}, which no file holds,");
-    Segment::new(Seed { number, tag: 0 }, Arc::new(NoFile), name)
 }

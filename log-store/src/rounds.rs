@@ -136,8 +136,8 @@ impl<'a> Rounds<'a> {
             return Ok(End::Damaged(self.damaged(what)));
         }
         // If the first record is not whole, at least its own sectors must be there for it to count as damaged.
-        let len = self.round_len()?.unwrap_or(0) + HEAD;
-        let sectors = (self.at + len as u64).div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
+        let end = (self.at + HEAD as u64).saturating_add(self.round_len()?.unwrap_or(0) as u64);
+        let sectors = end.div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
         // Without a gap, the round goes on in the part of the file that was cut off.
         if written >= sectors || (!gap && segment.cut().is_some()) {
             let what = "the newest round is damaged: nothing shows that the device had not written all of it";

@@ -222,5 +222,6 @@ impl Buffer {
 
 /// Where the payload byte `at` lies in the file, for messages.
 pub(crate) fn byte_in_file(at: u64) -> u64 {
-    place(at)
+    // A damaged record may state any position.
+    place(at.min(u64::MAX / 2))
 }

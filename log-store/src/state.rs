@@ -85,6 +85,9 @@ impl<C: RaftTypeConfig> GroupState<C> {
             if log_id.index != next {
                 return Err(format!("the next entry must have index {next}"));
             }
+            if run.count() == 0 || next.checked_add(run.count()).is_none() {
+                return Err(format!("{} entries cannot begin at index {next}", run.count()));
+            }
             if self.starts.back().is_none_or(|last| last.leader_id != log_id.leader_id) {
                 self.starts.push_back(log_id);
             }
@@ -127,7 +130,7 @@ impl<C: RaftTypeConfig> GroupState<C> {
     /// Returns whether this changed anything.
     pub(crate) fn purge(&mut self, upto: LogIdOf<C>) -> bool {
         let (first, end) = self.bounds();
-        let next = upto.index + 1;
+        let next = upto.index.saturating_add(1);
         if next <= first {
             return false;
         }

@@ -1,0 +1,5 @@
+//! A start on records with correct checksums and any content.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| openraft_fuzz::check("log_rounds", input));
