@@ -49,6 +49,14 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         SledStore::snapshots(self, group).remove_all().await
     }
 
+    fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
+        self.groups()
+    }
+
+    fn is_set_back(&self) -> bool {
+        SledStore::is_set_back(self)
+    }
+
     fn old_logs(&self) -> BTreeMap<u64, u64> {
         self.handle.logs.old_logs()
     }

@@ -91,8 +91,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
             }
         }
         for (group, record) in &records {
-            // The group may have been left since, or its log is lost. A start would create it again, empty.
-            if is_set_back && record.stage == GroupStage::Led && !groups.contains(group) {
+            // The group may have been left since, or its log is lost. The new cluster has no such replica.
+            let is_member = matches!(record.stage, GroupStage::Led | GroupStage::Joined { .. });
+            if is_set_back && is_member && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
                 GroupStore::record(self, *group, None).await?;
             }
@@ -117,7 +118,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(identity)
     }
 
-    /// The groups of which the store has a membership, and that have not ended.
+    /// The groups of which the store has a membership, and whose replicas have not ended.
     async fn groups_to_recover(
         &self,
         records: &BTreeMap<u64, GroupRecord<C::Node>>,
@@ -133,7 +134,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
             let stage = records.get(&group).map(|record| &record.stage);
             let has_ended = match stage {
                 Some(GroupStage::Destroyed { .. }) => true,
-                Some(GroupStage::Removed) => !logs.contains(&group),
+                // If the record may be an old one, the node may have joined the group again since.
+                Some(GroupStage::Removed) => !(is_set_back && logs.contains(&group)),
                 _ => false,
             };
             if has_ended {

@@ -161,6 +161,7 @@ async fn a_recovery_keeps_the_groups_that_have_a_log_whatever_the_records_say_an
     put_back(&older, &dir);
     let store = SledStore::<T>::open_existing(dir.path()).unwrap();
     assert_eq!(Vec::from_iter(store.records().unwrap().into_keys()), [7]);
+    assert!(GroupStore::is_set_back(&*store) && store.logged_groups().unwrap() == [0, 8]);
     flushed(|io| store.log(8).save_vote(SavedVote::contradicted(Vote::new(3, 2)), io)).await.unwrap();
     flushed(|io| store.log(9).save_vote(SavedVote::set_back(Vote::new(3, 2)), io)).await.unwrap();
     let new = store.found_new_cluster(BasicNode::new("new:1")).await.unwrap();
@@ -174,6 +175,18 @@ async fn a_recovery_keeps_the_groups_that_have_a_log_whatever_the_records_say_an
     for group in [0, 8, 9] {
         let vote = store.log(group).log_state().await.unwrap().vote;
         assert!(!vote.is_set_back() && !vote.is_contradicted(), "group {group}: {vote:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_recovery_does_not_bring_back_a_replica_whose_removal_was_cut_short() {
+    for stage in [GroupStage::Removed, GroupStage::Destroyed { untold: Vec::new() }] {
+        let (dir, _) = history().await;
+        let store = open(dir.path());
+        let ended = GroupRecord { stage, ..store.records().unwrap()[&8].clone() };
+        store.record(8, Some(ended.clone())).await.unwrap();
+        store.found_new_cluster(BasicNode::new("new:1")).await.unwrap();
+        assert_eq!(store.records().unwrap(), [(8, ended)].into());
     }
 }
 
