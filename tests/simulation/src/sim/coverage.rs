@@ -50,6 +50,7 @@ reached! {
     SnapshotDamaged, "damaged snapshot", 20;
     SnapshotRestored, "node started with the snapshot of another one in place of its damaged one", 5;
     VoteLost, "node restarted with a vote that is lost", 5;
+    SetBack, "store that has lost what it had acknowledged", 30;
     Wipe, "disk of a voter wiped", 90;
     WipeIdle, "disk of a node that is no member wiped", 110;
     WipedDiskRefused, "wiped disk refused", 2_000;

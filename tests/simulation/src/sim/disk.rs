@@ -221,6 +221,21 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         self.observer.invariants(|invariants| invariants.loses_vote(self.replica));
     }
 
+    /// Drops up to ten of the newest entries of a node that does not run.
+    pub(super) fn shorten_log(&self) {
+        let indexes = self.observer.invariants(|invariants| invariants.durable_indexes(self.replica));
+        let lost = self.chance.draw(|rng| rng.random_range(1..=10));
+        let since = indexes.end.saturating_sub(lost).max(indexes.start);
+        self.log.open().truncate(since, IoFlushed::new(drop));
+        self.log.flush_all();
+    }
+
+    /// The store reports from now on that it has lost acknowledged writes.
+    pub(super) fn set_back(&self) {
+        self.log.set_back();
+        self.observer.invariants(|invariants| invariants.is_set_back(self.replica));
+    }
+
     /// Notes that the current snapshot of the state machine is damaged.
     pub(super) fn snapshot_rots(&self) {
         let end = self.observer.invariants(|invariants| invariants.snapshot_end(self.replica));
@@ -316,8 +331,16 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftLogStorage<C> for Si
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
+        // Each store that loses something here reports it itself. So a mark from the engine would put a sound node out of service.
+        if vote.is_set_back() || vote.is_contradicted() {
+            self.disk.observer.fail(format!("{} has a sound log, and saves {vote:?}", self.disk.replica));
+        }
         let flushed = self.watched(Write::Vote(vote.vote), flushed);
         self.inner.save_vote(vote, flushed);
+    }
+
+    fn is_set_back(&self) -> bool {
+        self.inner.is_set_back()
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {

@@ -133,6 +133,20 @@ impl<S: Subject> Cluster<S> {
                 self.mark_destroyed(id);
                 self.start(id).await;
             }
+            Kind::SetBack { restart } => {
+                if self.is_destroyed(id) || !self.may_destroy(id) {
+                    return false;
+                }
+                self.mark_destroyed(id);
+                if restart {
+                    self.crash(id).await;
+                    self.disk(id).shorten_log();
+                }
+                self.disk(id).set_back();
+                if restart {
+                    self.start(id).await;
+                }
+            }
             Kind::Wipe => {
                 if self.is_destroyed(id) || !self.may_destroy(id) {
                     return false;

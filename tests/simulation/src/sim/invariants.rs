@@ -80,6 +80,8 @@ pub(super) struct Invariants {
     pub(super) elected: Arc<Notify>,
     /// The stores whose vote is lost.
     without_vote: BTreeSet<Replica<u64>>,
+    /// The stores that have lost what they had acknowledged. Their images keep it, because leaders have counted it.
+    set_back: BTreeSet<Replica<u64>>,
     /// For each store and term, the candidate that it has voted for.
     grants: BTreeMap<(Replica<u64>, u64), u64>,
     /// Each entry that was ever in a log, with its payload and the entry before it.
@@ -145,6 +147,12 @@ impl Invariants {
         self.without_vote.insert(replica);
     }
 
+    /// Notes that this store has lost what it had acknowledged, and says so.
+    pub(super) fn is_set_back(&mut self, replica: Replica<u64>) {
+        self.coverage.count(Reached::SetBack);
+        self.set_back.insert(replica);
+    }
+
     /// The committed entries that a node with this store applies again when it starts.
     pub(super) fn replayed(&self, replica: Replica<u64>) -> std::ops::Range<u64> {
         self.stores.get(&replica).map_or(0..0, |store| {
@@ -166,13 +174,23 @@ impl Invariants {
         // A promise may not be durable, but the node keeps it anyway.
         let (kept, held) = (store.durable.vote, store.durable.last());
         let knows_vote = kept == vote || self.without_vote.contains(&replica);
-        self.require(knows_vote && held == last, || {
+        let has_log = held == last || self.set_back.contains(&replica);
+        self.require(knows_vote && has_log, || {
             format!("{replica} starts with {vote} and a log to {last:?}; {kept} and {held:?} were durable")
         });
     }
 
     /// Notes that a write was submitted to the store.
     pub(super) fn submitted(&mut self, replica: Replica<u64>, write: &Write) {
+        let takes_part = match write {
+            Write::Vote(_) => true,
+            // A node that has lost its whole log writes the first membership again. It tells nobody of it.
+            Write::Append(entries) => entries.iter().any(|entry| entry.log_id.index > 0),
+            _ => false,
+        };
+        self.require(!takes_part || !self.set_back.contains(&replica), || {
+            format!("{replica} is set back, and still stores votes or entries")
+        });
         let store = self.stores.entry(replica).or_default();
         match write {
             Write::Vote(vote) => {
@@ -186,6 +204,8 @@ impl Invariants {
                     before = Some(entry.log_id);
                 }
             }
+            // Its log is shorter than its image, and may end before its snapshot.
+            Write::Truncate(_) if self.set_back.contains(&replica) => {}
             Write::Truncate(since) => {
                 // Entries that a snapshot covers may be removed. If the log does not have the snapshot's last entry, all
                 // of it is.

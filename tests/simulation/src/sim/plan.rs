@@ -61,6 +61,11 @@ pub(super) enum Kind {
     },
     /// Restarts a node whose stored vote cannot be read any more.
     RotVote,
+    /// The store of a node reports that it has lost what it had acknowledged.
+    SetBack {
+        /// Whether the node restarts with a shorter log. Otherwise another of its groups has found the loss.
+        restart: bool,
+    },
     Wipe,
     WipeIdle,
     Change,
@@ -110,6 +115,7 @@ const WEIGHTS: &[(u32, Draw)] = &[
     (3, |_| Kind::RotEverywhere),
     (4, |rng| Kind::RotSnapshot { restart: rng.random_bool(0.7) }),
     (2, |_| Kind::RotVote),
+    (2, |rng| Kind::SetBack { restart: rng.random_bool(0.7) }),
     (3, |_| Kind::Wipe),
     (7, |_| Kind::WipeIdle),
     (22, |_| Kind::Change),
