@@ -11,10 +11,11 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Request, Response};
 use openraft_engine::HumanTime;
 use openraft_network_http::{Dialer, REQUIRES_TLS_HEADER, Tls, innermost};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use crate::attempts::{Attempts, Refusal};
 use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
 use crate::sessions::{Lent, Sessions};
 use crate::targets::Targets;
@@ -24,6 +25,8 @@ use crate::{App, Consistency, ReadError, Token, WriteError, values};
 pub const POSTCARD: &str = "application/octet-stream";
 /// The address of the leader, in an answer of another node.
 pub const LEADER_HEADER: &str = "openraft-leader";
+/// How many milliseconds the client still waits. A node that finds no leader says so before that.
+pub const WITHIN_HEADER: &str = "openraft-within-ms";
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -31,14 +34,18 @@ const WITHIN: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// How long a connection may take.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// A write is repeated only if this time is left, or a quarter of the time limit if that is less.
-const SHORTEST_RETRY: Duration = Duration::from_secs(1);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Pauses, and returns whether there is still time for another attempt. One that began just before `end` would time out, and
+/// Pauses before the next attempt of a write. Fails with its outcome if too little time is left then.
+async fn pause_before_write(attempts: &Attempts, end: Instant) -> Result<(), WriteError> {
+    sleep_until(end.min(Instant::now() + PAUSE)).await;
+    attempts.check_time(end.saturating_duration_since(Instant::now()))
+}
+
+/// Pauses, and returns whether there is still time for another attempt of a read. One that began just before `end` would time out, and
 /// so hide the reason for which the earlier ones have failed.
-async fn pause_before_retry(end: Instant) -> bool {
+async fn pause_before_read(end: Instant) -> bool {
     if Instant::now() + PAUSE < end {
         sleep(PAUSE).await;
     }
@@ -110,27 +117,12 @@ enum Failure {
     Answered(Refusal),
 }
 
-/// The error of a node.
-#[derive(Deserialize)]
-struct Refusal {
-    code: String,
-    message: String,
-}
-
 /// What a failure means for a write.
 fn write_error(failure: Failure) -> WriteError {
-    let (code, reason) = match failure {
-        Failure::NotSent(reason) => return WriteError::NotWritten { reason },
-        Failure::Lost(reason) => return WriteError::OutcomeUnknown { reason },
-        Failure::Answered(Refusal { code, message }) => (code, message),
-    };
-    match code.as_str() {
-        "not_proposed" | "not_ready" | "stopped" => WriteError::NotWritten { reason },
-        "overloaded" => WriteError::Overloaded { reason },
-        "outcome_unknown" => WriteError::OutcomeUnknown { reason },
-        "session_over" => WriteError::SessionOver { reason },
-        "reply_dropped" => WriteError::ReplyDropped,
-        _ => WriteError::Refused { reason },
+    match failure {
+        Failure::NotSent(reason) => WriteError::NotWritten { reason },
+        Failure::Lost(reason) => WriteError::OutcomeUnknown { reason },
+        Failure::Answered(refusal) => refusal.into_error(),
     }
 }
 
@@ -183,53 +175,40 @@ impl<A: App> Client<A> {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
         let (body, end) = (Bytes::from(encoded), Instant::now() + self.within);
-        let mut unknown = None;
-        let reply = self.repeat(body, end, &mut unknown).await.map_err(|error| error.after(unknown))?;
+        let reply = self.repeat(body, end).await?;
         values::decode(&reply)
             .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
     }
 
-    /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns the reply. `unknown`
-    /// says why the outcome of an attempt is unknown, if there was such an attempt.
-    async fn repeat(
-        &self,
-        body: Bytes,
-        end: Instant,
-        unknown: &mut Option<String>,
-    ) -> Result<Bytes, WriteError> {
+    /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns the reply.
+    async fn repeat(&self, body: Bytes, end: Instant) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
-        let mut refusal = None;
+        let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
-            let reason = match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(write_error) {
+            match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(write_error) {
                 Ok(reply) => return Ok(reply),
-                Err(WriteError::NotWritten { reason }) => reason,
-                Err(WriteError::OutcomeUnknown { reason }) if session.is_open() => {
-                    unknown.insert(reason).clone()
-                }
-                // If an earlier attempt has an unknown outcome, wait and try again, because only a further attempt can
-                // resolve it.
-                Err(WriteError::Overloaded { reason }) if unknown.is_some() => reason,
-                // Nothing was written: another session will do.
-                Err(WriteError::SessionOver { .. }) if unknown.is_none() => {
+                // Nothing was written. Another session will do, or none if the cluster has none any more.
+                Err(WriteError::SessionOver { reason } | WriteError::NoSessions { reason })
+                    if session.is_open() && !attempts.in_doubt() =>
+                {
+                    attempts.failed(WriteError::NotWritten { reason }, false)?;
                     session.end();
                     session = self.session(end).await?;
                     path = session.next_write();
-                    continue;
+                    attempts.check_time(end.saturating_duration_since(Instant::now()))?;
                 }
-                Err(error) => return Err(error),
-            };
-            // If the write has certainly had no effect so far, a retry that times out would make its outcome unknown.
-            let needed = if unknown.is_none() { SHORTEST_RETRY.min(self.within / 4) } else { Duration::ZERO };
-            if !pause_before_retry(end - needed).await {
-                return Err(WriteError::NotWritten { reason });
+                Err(error) => {
+                    attempts.failed(error, session.is_open())?;
+                    pause_before_write(&attempts, end).await?;
+                }
             }
         }
     }
 
     /// A session that no other write uses: one that is open already, or a new one.
     async fn session(&self, end: Instant) -> Result<Lent<'_>, WriteError> {
-        let mut refusal = None;
+        let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
             if let Some(lent) = self.sessions.lend() {
                 return Ok(lent);
@@ -251,9 +230,8 @@ impl<A: App> Client<A> {
                     error => return Err(error),
                 },
             };
-            if !pause_before_retry(end).await {
-                return Err(WriteError::NotWritten { reason });
-            }
+            attempts.failed(WriteError::NotWritten { reason }, false)?;
+            pause_before_write(&attempts, end).await?;
         }
     }
 
@@ -291,7 +269,7 @@ impl<A: App> Client<A> {
                     _ => return Err(refused(message)),
                 },
             };
-            if !pause_before_retry(end).await {
+            if !pause_before_read(end).await {
                 return Err(ReadError::NotConfirmed { within: self.within, reason });
             }
         }
@@ -309,8 +287,10 @@ impl<A: App> Client<A> {
         let Some(target) = self.targets.current() else {
             return Err(Failure::NotSent("the client was given no address".to_owned()));
         };
+        let left = end.saturating_duration_since(Instant::now());
         let request = Request::post(format!("http://{target}/node/v1/app/{path}"))
             .header(CONTENT_TYPE, POSTCARD)
+            .header(WITHIN_HEADER, left.as_millis().to_string())
             .body(Full::new(body));
         let mut answer = match request {
             Ok(mut request) => {
@@ -362,20 +342,16 @@ impl<A: App> Client<A> {
         if status.is_success() {
             return Ok(body);
         }
-        Err(match serde_json::from_slice::<Refusal>(&body) {
-            Ok(refusal) if refusal.code == "unknown_route" => {
+        Err(match Refusal::of(&body) {
+            Some(refusal) if refusal.code == "unknown_route" => {
                 let message =
                     format!("{target} serves no clients: call serve_clients() when the node is built");
                 Failure::Answered(Refusal { message, ..refusal })
             }
-            Ok(refusal) => Failure::Answered(refusal),
+            Some(refusal) => Failure::Answered(refusal),
             // A proxy may say this after the node has carried out the request.
-            Err(_) if status.is_server_error() => {
-                Failure::Lost(format!("{target} answered {status}, which is not a node's answer"))
-            }
-            // With this, no route was reached.
-            Err(_) => Failure::NotSent(format!(
-                "{target} answered {status}: does a node of this program run there?"
+            None => Failure::Lost(format!(
+                "{target} answered {status}, which is not a node's answer: does a node of this program run there?"
             )),
         })
     }

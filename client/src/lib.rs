@@ -37,7 +37,8 @@
 //! # Layout
 //!
 //! - [`App`]: the application, and [`Consistency`]: how new its state must be for a query.
-//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe.
+//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, and `attempts` decides what may be
+//!   sent again.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
 //! - `http` has the connections, and `values` how commands and replies are encoded. Nodes use both as well.
@@ -45,6 +46,7 @@
 // Sockets and the system's clock: this crate is not simulated.
 
 mod app;
+mod attempts;
 mod client;
 mod error;
 mod http;
@@ -63,8 +65,11 @@ pub use token::{Token, TokenError};
 /// What `openraft-node` needs besides. It may change with every release.
 #[doc(hidden)]
 pub mod shared {
-    pub use crate::client::{LEADER_HEADER, POSTCARD};
+    pub use crate::client::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
     pub use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
+    pub mod attempts {
+        pub use crate::attempts::*;
+    }
     pub mod values {
         pub use crate::values::*;
     }

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::Method;
 use openraft_node::HumanTime;
+use openraft_node::attempts::time_for_a_retry;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -21,9 +22,6 @@ use crate::wire::{ErrorBody, ErrorCode, NO_FORWARD_HEADER, STATUS_PATH};
 /// How long one attempt may take before the client asks another node. This is longer than the default write timeout of a node,
 /// because the node's own answer says more.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// A write is repeated only if this time is left, or a quarter of the time limit if that is less.
-const SHORTEST_RETRY: Duration = Duration::from_secs(1);
 
 /// How long a node may take to name the leader. So a node that hangs does not delay the client for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -188,7 +186,7 @@ impl Client {
             let left = end.saturating_duration_since(Instant::now());
             // So far, the write has certainly had no effect. A retry that times out would make its outcome unknown.
             let retries_write = attempts > 0 && unknown.is_none() && call.method != Method::GET;
-            if left.is_zero() || (retries_write && left < SHORTEST_RETRY.min(self.timeout / 4)) {
+            if left.is_zero() || (retries_write && left < time_for_a_retry(self.timeout)) {
                 return Err(self.out_of_time(unknown, last));
             }
             let result = self.http.call(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;

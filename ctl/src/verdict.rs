@@ -1,6 +1,8 @@
 //! Decides after each attempt whether the request may be sent again, and to which node. This is a pure function, so that all cases
 //! can be tested.
 
+use openraft_node::attempts::Refusal;
+
 use crate::client::CallError;
 use crate::http::{Answer, HttpError};
 use crate::wire::{ErrorBody, ErrorCode};
@@ -72,17 +74,18 @@ pub fn judge(result: Result<Answer, HttpError>, repeat: Repeat, unknown: Option<
         }
         ErrorCode::OutcomeUnknown => maybe_done(body.message, repeat),
         ErrorCode::VersionMismatch => Verdict::Stop(mismatch(body, unknown)),
+        ErrorCode::PreconditionFailed | ErrorCode::ChangeRefused | ErrorCode::TransferFailed => {
+            Verdict::Stop(refused_by_the_state(body, unknown))
+        }
         ErrorCode::NotFound
-        | ErrorCode::PreconditionFailed
         | ErrorCode::UnknownRoute
         | ErrorCode::MethodNotAllowed
         | ErrorCode::BadKey
         | ErrorCode::ValueTooLarge
         | ErrorCode::BadQuery
-        | ErrorCode::BadBody
-        | ErrorCode::ChangeRefused
-        | ErrorCode::TransferFailed => Verdict::Stop(CallError::Refused(body)),
-        ErrorCode::Other if answer.status.is_client_error() => Verdict::Stop(CallError::Refused(body)),
+        | ErrorCode::BadBody => Verdict::Stop(CallError::Refused(body)),
+        // A code that no node has may be a proxy's.
+        ErrorCode::Other if Refusal::of(&answer.body).is_some() => Verdict::Stop(CallError::Refused(body)),
         ErrorCode::Other => maybe_done(body.message, repeat),
     }
 }
@@ -91,6 +94,19 @@ fn maybe_done(reason: String, repeat: Repeat) -> Verdict {
     match repeat {
         Repeat::Freely | Repeat::WhileVersionStands => Verdict::Next { reason, maybe_done: true },
         Repeat::OnlyIfNotDone => Verdict::Stop(CallError::OutcomeUnknown { reason }),
+    }
+}
+
+/// The request does not fit the present state. An earlier attempt of unknown outcome may be what has changed that state.
+fn refused_by_the_state(body: ErrorBody, unknown: Option<&str>) -> CallError {
+    match unknown {
+        None => CallError::Refused(body),
+        Some(earlier) => CallError::OutcomeUnknown {
+            reason: format!(
+                "an attempt may have taken effect ({earlier}); the next one was refused ({})",
+                body.message
+            ),
+        },
     }
 }
 
@@ -158,7 +174,9 @@ mod tests {
             (error("not_found", 404, None), 'S', 'S'),
             (error("bad_key", 400, None), 'S', 'S'),
             (error("value_too_large", 413, None), 'S', 'S'),
-            (error("a_new_refusal", 400, None), 'S', 'S'),
+            (error("unauthorized", 401, None), 'S', 'S'),
+            (error("refused", 422, None), 'S', 'S'),
+            (error("timeout_of_a_proxy", 408, None), 'U', 'M'),
             (error("a_new_failure", 500, None), 'U', 'M'),
         ];
         for (result, write, free) in table {
@@ -166,6 +184,14 @@ mod tests {
             assert_eq!(letter(&judge(result.clone(), Repeat::OnlyIfNotDone, None)), write, "{name}");
             assert_eq!(letter(&judge(result.clone(), Repeat::WhileVersionStands, None)), free, "{name}");
             assert_eq!(letter(&judge(result, Repeat::Freely, None)), free, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_change_is_refused_only_while_no_earlier_attempt_is_in_doubt() {
+        for code in ["change_refused", "transfer_failed", "precondition_failed"] {
+            let judged = |unknown| letter(&judge(error(code, 409, None), Repeat::Freely, unknown));
+            assert_eq!((judged(None), judged(Some("the node went away"))), ('S', 'U'), "{code}");
         }
     }
 

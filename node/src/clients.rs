@@ -2,6 +2,7 @@
 //! `docs/clients.md` describes them for other languages.
 
 use std::sync::Weak;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Query, State};
@@ -10,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use openraft_adapters::ClientSession;
-use openraft_client::shared::{LEADER_HEADER, POSTCARD};
+use openraft_client::shared::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -181,10 +182,9 @@ async fn write<A: App>(
     let room = room.map_err(|error| AdminError::new(AdminErrorCode::Overloaded, error.to_string()))?;
     let command: A::Command = form.decode(&whole::<A>(&node, body).await?)?;
     drop(room);
-    let written = match session {
-        Some(session) => node.write_in_session(session, command).await,
-        None => node.write(command).await,
-    };
+    let within = headers.get(WITHIN_HEADER).and_then(|within| within.to_str().ok()?.parse().ok());
+    let written =
+        node.write_within(session, command, within.map_or(Duration::MAX, Duration::from_millis)).await;
     let written = written.map_err(|error| write_failed(&node, error))?;
     form.answer(&written.reply, node.leader_elsewhere()).map_err(|cause| {
         let message = format!("the write took effect, but its reply cannot be encoded: {cause}");

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::AUTHORIZATION;
 use hyper::{Request, StatusCode};
 use openraft_adapters::Env;
+use openraft_client::shared::attempts::Refusal;
 use openraft_client::shared::{HttpClient, MAX_REPLY_BYTES, http_client};
 use openraft_engine::{ClusterId, ClusterVersion, HumanTime};
 use openraft_network_http::{Dialer, KNOWN_VERSION_HEADER, REQUIRES_TLS_HEADER, innermost};
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::order::Outcome;
 use crate::whois::{Found, whois};
-use crate::{Token, values};
+use crate::{Token, WriteError, values};
 
 /// The path at which a node receives orders from its peers.
 pub(crate) const ORDER_PATH: &str = "/node/v1/order";
@@ -109,11 +110,6 @@ impl Forwarder {
                     "the leader {target} accepts only TLS connections, and this node connects in plain text"
                 )));
             }
-            if status == StatusCode::UNAUTHORIZED {
-                return Err(Outcome::NotTaken(format!(
-                    "the leader {target} refuses the requests of this node: both need the same token"
-                )));
-            }
             let body = Limited::new(response.into_body(), MAX_REPLY_BYTES).collect().await;
             let body = body
                 .map_err(|error| {
@@ -121,20 +117,7 @@ impl Forwarder {
                 })?
                 .to_bytes();
             if !status.is_success() {
-                // With this status, the order was not accepted, and nothing was proposed.
-                return Err(match status {
-                    StatusCode::PAYLOAD_TOO_LARGE => Outcome::Refused(format!(
-                        "the leader at {target} accepts nothing so large: split it, or raise max_proposal_bytes on all \
-                         nodes"
-                    )),
-                    StatusCode::SERVICE_UNAVAILABLE => Outcome::NotTaken(format!(
-                        "the leader {target} has no connection left for this node (max_connections)"
-                    )),
-                    _ => Outcome::NotTaken(format!(
-                        "{target}, the address of the leader, answered {status} to a forwarded request: does a node of this program \
-                         run there?"
-                    )),
-                });
+                return Err(not_carried_out(target, status, &body));
             }
             values::decode(&body).map_err(|error| {
                 Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))
@@ -148,6 +131,28 @@ impl Forwarder {
                 HumanTime(within)
             )),
         }
+    }
+}
+
+/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too large or incomplete with
+/// a bare status. That cannot be told from a proxy's answer, so its outcome is unknown too.
+fn not_carried_out(target: &str, status: StatusCode, body: &[u8]) -> Outcome {
+    let Some(refusal) = Refusal::of(body) else {
+        return Outcome::Unknown(format!(
+            "{target}, the address of the leader, answered {status} to a forwarded request, which is not a node's answer: is there \
+             a proxy, or another program?"
+        ));
+    };
+    if refusal.code == "unauthorized" {
+        return Outcome::NotTaken(format!(
+            "the leader {target} refuses the requests of this node: both need the same token"
+        ));
+    }
+    let answers = |reason: String| format!("the leader {target} answers: {reason}");
+    match refusal.into_error() {
+        WriteError::NotWritten { reason } => Outcome::NotTaken(answers(reason)),
+        WriteError::Refused { reason } => Outcome::Refused(answers(reason)),
+        error => Outcome::Unknown(answers(error.to_string())),
     }
 }
 

@@ -77,6 +77,21 @@ impl Outcome {
             Err(error) => Self::Unknown(format!("it took effect, but the reply does not encode: {error}")),
         }
     }
+
+    /// The encoded answer, or what the outcome means for the caller.
+    pub(crate) fn into_result(self) -> Result<Vec<u8>, crate::WriteError> {
+        use crate::WriteError as Error;
+        Err(match self {
+            Self::Done(answer) => return Ok(answer),
+            Self::NotTaken(reason) => Error::NotWritten { reason },
+            Self::Overloaded(reason) => Error::Overloaded { reason },
+            Self::Refused(reason) => Error::Refused { reason },
+            Self::Unknown(reason) => Error::OutcomeUnknown { reason },
+            Self::NotInSession(SessionError::ReplyDropped) => Error::ReplyDropped,
+            Self::NotInSession(error) => Error::SessionOver { reason: error.to_string() },
+            Self::NoSessions(reason) => Error::NoSessions { reason },
+        })
+    }
 }
 
 /// Carries `order` out here, if this node leads, in about `within`.

@@ -14,6 +14,7 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
 use openraft_core::Raft;
 use openraft_engine::ClusterId;
+use serde::Serialize;
 use tokio::time::timeout;
 use tower_service::Service;
 
@@ -99,10 +100,20 @@ async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
     let _ = timeout(REST_WITHIN, rest).await;
     let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; raft-kv \
                    sends the one in --token-file";
-    let error = serde_json::json!({ "code": "unauthorized", "message": message });
-    let mut answer = Response::new(Full::from(error.to_string()));
-    *answer.status_mut() = StatusCode::UNAUTHORIZED;
+    let mut answer = refusal(StatusCode::UNAUTHORIZED, "unauthorized", message);
     answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(SCHEME));
+    answer
+}
+
+/// An error in the form of all errors of a node. By this form, the receiver knows that no proxy has sent it.
+pub(crate) fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Full<Bytes>> {
+    let mut answer = json(&serde_json::json!({ "code": code, "message": message }));
+    *answer.status_mut() = status;
+    answer
+}
+
+pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
+    let mut answer = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }
@@ -122,11 +133,13 @@ async fn take_order<C: NodeTypeConfig>(
     let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
     let body = match Limited::new(request.into_body(), largest).collect().await {
         Ok(body) => body.to_bytes(),
+        Err(error) if error.is::<LengthLimitError>() => {
+            let message = "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
+            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "refused", message);
+        }
         Err(error) => {
-            let too_large = error.is::<LengthLimitError>();
-            *answer.status_mut() =
-                if too_large { StatusCode::PAYLOAD_TOO_LARGE } else { StatusCode::BAD_REQUEST };
-            return answer;
+            let message = format!("the request did not arrive whole: {error}");
+            return refusal(StatusCode::BAD_REQUEST, "not_proposed", &message);
         }
     };
     let outcome = match node.upgrade() {

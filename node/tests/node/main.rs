@@ -16,6 +16,8 @@ mod groups;
 mod http;
 mod parts;
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod proxies;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod refused;
 mod shared;
 #[cfg(all(feature = "sled", feature = "routes"))]
