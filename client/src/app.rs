@@ -60,6 +60,9 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Reads what [`snapshot`](App::snapshot) wrote, perhaps in an earlier version of your program. The node calls this on a thread
     /// of its own.
     ///
+    /// postcard does not store types: bytes of another form may decode as other values, without an error. So let `snapshot` write a
+    /// version number first.
+    ///
     /// # Errors
     /// If the content is not valid. The node then does not start, or continues with the state that it has.
     fn restore(input: &mut dyn Read) -> io::Result<Self> {

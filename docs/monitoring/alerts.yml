@@ -13,6 +13,11 @@ groups:
         for: 30s
         annotations:
           summary: "{{ $labels.job }} has no leader and takes no writes"
+      - alert: RaftGroupNoLeader
+        expr: raft_groups_without_leader > 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
       - alert: RaftLeaderChanges
         expr: max by (job) (increase(raft_leader_changes_total[10m])) > 5
         annotations:

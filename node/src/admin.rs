@@ -16,11 +16,12 @@ use openraft_engine::{BasicNode, ClusterVersion, MembershipChange, NewNode, Stor
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::order::removal;
+use crate::census::CENSUS_WITHIN;
 use crate::raft_node::Inner;
 use crate::status::{FoundNode, MemberStatus, NodeStatus, members};
 use crate::{
-    BackupError, Consistency, GroupInfo, NodeTypeConfig, PROMETHEUS, RaftNode, ReadError, WriteError, check,
+    BackupError, Consistency, GroupInfo, GroupsHealth, NodeTypeConfig, PROMETHEUS, RaftNode, ReadError,
+    Removal, Replacement, WriteError, check,
 };
 
 /// What kind of error it is. Programs decide by this, people read the message.
@@ -168,10 +169,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             .route("/members", get(list::<C>))
             .route("/groups", get(groups::<C>))
             .route("/cluster", get(cluster::<C>))
+            .route("/cluster/groups", get(groups_health::<C>))
             .route("/ui", get(page))
             .route("/metrics", get(metrics::<C>))
             .route("/members/{id}", put(add::<C>).delete(remove::<C>))
             .route("/members/{id}/promote", post(promote::<C>))
+            .route("/members/{id}/replace", post(replace::<C>))
             .route("/transfer-leader", post(transfer::<C>))
             .route("/raise-version", post(raise_version::<C>))
             .route("/snapshot", post(snapshot::<C>))
@@ -208,8 +211,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 /// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "there is no {method} {}; the routes are GET ui, status, cluster, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, transfer-leader, raise-version and snapshot",
+        "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
+         members/ID/promote, members/ID/replace, transfer-leader, raise-version and snapshot",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()
@@ -218,7 +221,7 @@ pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
 /// The answer if a route exists, but not for this method.
 pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "{} does not take {method}; members take PUT and DELETE, a promotion, a transfer, a raised version and a snapshot POST, all else GET",
+        "{} does not take {method}; members take PUT and DELETE, a promotion, a replacement, a transfer, a raised version and a snapshot POST, all else GET",
         uri.path()
     );
     AdminError::new(AdminErrorCode::MethodNotAllowed, message).into_response()
@@ -241,6 +244,34 @@ async fn groups<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<V
 /// The status of every node.
 async fn cluster<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<Vec<FoundNode>>, AdminError> {
     Ok(Json(held.node()?.cluster_status().await))
+}
+
+/// The query string of `uri`. `usage` describes it in the error.
+fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
+    Query::try_from_uri(uri).map(|Query(query)| query).map_err(|_| {
+        let query = uri.query().unwrap_or_default();
+        AdminError::new(
+            AdminErrorCode::BadQuery,
+            format!("the query `{query}` is not understood; use {usage}"),
+        )
+    })
+}
+
+/// The query string of the health of groups.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WithinQuery {
+    within_ms: Option<u64>,
+}
+
+/// The state of the groups of all members.
+async fn groups_health<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    uri: Uri,
+) -> Result<Json<GroupsHealth>, AdminError> {
+    let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
+    let within = within_ms.map_or(CENSUS_WITHIN, Duration::from_millis).min(CENSUS_WITHIN);
+    Ok(Json(held.node()?.groups_health(within).await))
 }
 
 /// A page that shows the cluster.
@@ -331,7 +362,7 @@ async fn add<C: NodeTypeConfig>(
     change(&held, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), false).await
 }
 
-/// The query string of a removal, and of a promotion.
+/// The query string of a promotion.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ForceQuery {
@@ -339,13 +370,12 @@ struct ForceQuery {
     force: bool,
 }
 
-/// Whether a query says that the voters need not answer before the change begins.
-fn force(uri: &Uri) -> Result<bool, AdminError> {
-    Query::try_from_uri(uri).map(|Query(ForceQuery { force })| force).map_err(|_| {
-        let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; use ?force=true");
-        AdminError::new(AdminErrorCode::BadQuery, message)
-    })
+/// The query string of a removal.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RemoveQuery {
+    force: bool,
+    despite_groups: bool,
 }
 
 /// Removes a node, a voter or not.
@@ -354,7 +384,32 @@ async fn remove<C: NodeTypeConfig>(
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
-    change(&held, removal(id_of(id)?), force(&uri)?).await
+    let id = id_of(id)?;
+    let RemoveQuery { force, despite_groups } = query(&uri, "?force=true, ?despite_groups=true, or both")?;
+    let node = held.node()?;
+    let removed = node.remove(Removal { id, force, despite_groups }).await;
+    let log_index = removed.map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))?;
+    Ok(Json(MembersAnswer { log_index }))
+}
+
+/// The query string of a replacement.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplaceQuery {
+    address: Option<String>,
+}
+
+/// Lets a node come back with a new store.
+async fn replace<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<Replacement>, AdminError> {
+    let id = id_of(id)?;
+    let ReplaceQuery { address } = query(&uri, "?address=HOST:PORT")?;
+    let node = held.node()?;
+    let replaced = node.replace_member(id, address.as_deref()).await;
+    replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
 }
 
 /// Makes a voter of a learner that has caught up.
@@ -363,7 +418,9 @@ async fn promote<C: NodeTypeConfig>(
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
-    change(&held, MembershipChange::AddVoters(BTreeSet::from([id_of(id)?])), force(&uri)?).await
+    let id = id_of(id)?;
+    let ForceQuery { force } = query(&uri, "?force=true")?;
+    change(&held, MembershipChange::AddVoters(BTreeSet::from([id])), force).await
 }
 
 async fn change<C: NodeTypeConfig>(
@@ -391,11 +448,7 @@ struct ToQuery<T> {
 
 /// The value of `?to=`, if there is one. `what` describes it in the error.
 fn to<T: DeserializeOwned>(uri: &Uri, what: &str) -> Result<Option<T>, AdminError> {
-    Query::try_from_uri(uri).map(|Query(ToQuery { to })| to).map_err(|_| {
-        let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; use ?to={what}");
-        AdminError::new(AdminErrorCode::BadQuery, message)
-    })
+    query(uri, &format!("?to={what}")).map(|ToQuery { to }| to)
 }
 
 /// The target of a transfer, if the query names one.
@@ -437,11 +490,7 @@ struct BackupQuery {
 
 /// The state of the application, from the node that is asked.
 async fn backup<C: NodeTypeConfig>(State(held): State<Held<C>>, uri: Uri) -> Result<Response, AdminError> {
-    let Query(BackupQuery { stale }) = Query::try_from_uri(&uri).map_err(|_| {
-        let query = uri.query().unwrap_or_default();
-        let message = format!("the query `{query}` is not understood; use ?stale=true");
-        AdminError::new(AdminErrorCode::BadQuery, message)
-    })?;
+    let BackupQuery { stale } = query(&uri, "?stale=true")?;
     let node = held.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
     match node.backup(consistency).await {
@@ -452,7 +501,9 @@ async fn backup<C: NodeTypeConfig>(State(held): State<Held<C>>, uri: Uri) -> Res
         Err(error) => {
             let code = match &error {
                 BackupError::Read(ReadError::Stopped(_)) => AdminErrorCode::Stopped,
-                _ => AdminErrorCode::NotReady,
+                BackupError::Read(_) | BackupError::NoSnapshot { .. } => AdminErrorCode::NotReady,
+                // No other node would give one either.
+                _ => AdminErrorCode::Refused,
             };
             let message = match error {
                 BackupError::Read(ReadError::NotConfirmed { reason, .. }) => {

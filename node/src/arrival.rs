@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::{Env, IdentityStore};
-use openraft_core::formation::{Formation, FormationStatus, PeerFormation};
+use openraft_core::formation::{self, Formation, FormationStatus, PeerFormation};
 use openraft_core::join::{JoinError, Joining};
 use openraft_core::{ChangeMembershipError, Raft, RaftMetrics};
 use openraft_engine::{BasicNode, ChangeRefused, ClusterId, ClusterVersion, Member, MembershipChange};
@@ -16,6 +16,7 @@ use openraft_network_http::Dialer;
 use tokio::sync::watch;
 
 use crate::parts::NodeNetwork;
+use crate::rejoining::{Note, Rejoining};
 use crate::whois::{Found, whois};
 use crate::{NodeTypeConfig, Token};
 
@@ -25,6 +26,8 @@ const VERSION_PAUSE: Duration = Duration::from_millis(50);
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that has moved waits before it tells its new address again.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
+/// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed it.
+const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How a node with an empty directory becomes a member.
 pub(crate) enum Arrival<C: NodeTypeConfig> {
@@ -48,9 +51,11 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) dialer: Dialer,
     pub(crate) token: Option<Token>,
     pub(crate) groups: Option<MultiRaft<C>>,
+    pub(crate) rejoining: Arc<Rejoining>,
 }
 
 /// What a node that arrives waits for, in words for an operator.
+#[derive(Clone)]
 pub(crate) enum Waiting {
     /// It waits for the other listed nodes.
     Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
@@ -118,21 +123,11 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// Returns early only if the node can never become a member.
     async fn become_member(&self, arrival: Arrival<C>, standing: &watch::Sender<Standing>) {
         if !self.raft.is_initialized() {
-            let forming = matches!(arrival, Arrival::Forming);
-            let arrived = match arrival {
-                Arrival::Forming => self.form().await,
-                Arrival::Joining(joining) => self.join(&joining).await,
-            };
-            if let Err(reason) = arrived {
-                tracing::error!(%reason, "the node cannot become a member of its cluster");
-                standing.send_replace(Standing::Excluded(reason));
-                return;
-            }
+            let arrived = self.form_or_join(arrival, standing).await;
             standing.send_replace(Standing::Member);
-            if forming {
+            if matches!(arrived, Arrival::Forming) {
                 // `follow` ends only with the node.
                 tokio::join!(self.formation.follow(&self.raft), self.begin_with_the_newest_version());
                 return;
@@ -145,7 +140,85 @@ impl<C: NodeTypeConfig> Surroundings<C> {
                 groups.tell_address().await;
             }
         };
-        tokio::join!(self.formation.follow(&self.raft), addresses);
+        tokio::join!(self.formation.follow(&self.raft), addresses, self.forget_note());
+    }
+
+    /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
+    async fn form_or_join(&self, mut arrival: Arrival<C>, standing: &watch::Sender<Standing>) -> Arrival<C> {
+        let mut told = self.rejoining.told.subscribe();
+        loop {
+            let note = tokio::select! {
+                biased;
+                () = self.arrive_by(&arrival, standing) => return arrival,
+                Ok(()) = told.changed() => told.borrow_and_update().clone(),
+                note = self.until_removed(), if matches!(arrival, Arrival::Forming) => Some(note),
+            };
+            if let Some(note) = note {
+                let joining = note.joining(self.identity.clone(), self.me.clone());
+                self.rejoining.waiting.send_replace(Some(Waiting::Joining(joining.waiting())));
+                standing.send_replace(Standing::Arriving);
+                arrival = Arrival::Joining(joining);
+            }
+        }
+    }
+
+    /// Does not return if the node is refused permanently.
+    async fn arrive_by(&self, arrival: &Arrival<C>, standing: &watch::Sender<Standing>) {
+        let arrived = match arrival {
+            Arrival::Forming => self.form().await,
+            Arrival::Joining(joining) => self.join(joining).await,
+        };
+        if let Err(reason) = arrived {
+            tracing::error!(%reason, "the node cannot become a member of its cluster");
+            standing.send_replace(Standing::Excluded(reason));
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until a listed node shows that the cluster of this list exists, and has no member with this node's id. Then this node has
+    /// lost its directory and was removed, and forming could never end. Returns the note by which it joins, which is durable.
+    async fn until_removed(&self) -> Note {
+        if !self.rejoining.is_possible() {
+            return std::future::pending().await;
+        }
+        let id = self.raft.replica().node_id;
+        let ours =
+            formation::cluster_id(&self.identity.identity().cluster_name, self.formation.list()).to_string();
+        loop {
+            self.env.sleep(REMOVED_PAUSE).await;
+            for listed in &self.given {
+                let Found::Node(status) = whois(&listed.addr, &self.dialer, self.token.as_ref()).await else {
+                    continue;
+                };
+                let is_formed = status.cluster_id.as_ref() == Some(&ours) && status.leader.is_some();
+                if !is_formed
+                    || status.members.is_empty()
+                    || status.members.iter().any(|member| member.id == id)
+                {
+                    continue;
+                }
+                let members = status.members.into_iter().map(|member| member.address).collect();
+                let note = Note { old_store: None, members, promote: self.rejoining.promote };
+                match self.rejoining.remember(note.clone()).await {
+                    Ok(()) => {
+                        tracing::info!(
+                            id,
+                            "the cluster of this list exists, and has removed this node: it joins again"
+                        );
+                        return note;
+                    }
+                    Err(reason) => tracing::warn!(id, reason, "the node cannot join its cluster again"),
+                }
+            }
+        }
+    }
+
+    /// Removes the note by which the node has joined again, once its store has a membership durably. What is applied is durable.
+    async fn forget_note(&self) {
+        if self.rejoining.is_possible() && self.raft.metrics().wait_for(|m| m.applied.is_some()).await.is_ok()
+        {
+            self.rejoining.forget(self.raft.replica().store_id).await;
+        }
     }
 
     /// Sends this node's address to the cluster, if the membership has another one.

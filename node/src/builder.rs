@@ -1,8 +1,8 @@
 //! `NodeBuilder`: the settings of a node. The module `start` starts it.
 
+mod early;
 mod start;
 
-#[cfg(feature = "sled")]
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use openraft_storage_sled::{SledOptions, SledStore};
 use serde_json::{Map, Value};
 use tokio::net::TcpListener;
 
+use self::early::OwnPaths;
 use crate::groups::States;
 use crate::machine::{AppMachine, SharedApp};
 use crate::parts::NodeNetwork;
@@ -56,6 +57,7 @@ pub struct NodeBuilder<C: NodeTypeConfig, M> {
     #[cfg(feature = "routes")]
     clients: Option<Routes<C>>,
     details: Details,
+    own_paths: OwnPaths,
     machine: M,
 }
 
@@ -82,6 +84,7 @@ struct Store<A: App> {
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     groups: Option<Arc<dyn GroupStore<NodeTypes<A>>>>,
     disk: DiskCounters,
+    dir: Option<PathBuf>,
 }
 
 /// The state machine is an author's own, as are log store and identity.
@@ -91,6 +94,8 @@ pub struct OfParts<C: NodeTypeConfig> {
     state_machine: Box<dyn RaftStateMachine<C>>,
     groups: Option<GroupParts<C>>,
     disk: DiskCounters,
+    /// The directory, if the node has opened its store itself.
+    dir: Option<PathBuf>,
 }
 
 /// What the other groups of a node need.
@@ -124,6 +129,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             #[cfg(feature = "routes")]
             clients: None,
             details: Arc::new(Map::new),
+            own_paths: OwnPaths::default(),
             machine,
         }
     }
@@ -227,6 +233,13 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// Names the paths at which the application's routes say what `/node/v1/health` and `/node/v1/status` say. While a start waits
+    /// for the snapshot of another member, those routes do not exist yet, and the node answers 503 to all paths but these four.
+    pub fn probe_paths(mut self, health: impl Into<String>, status: impl Into<String>) -> Self {
+        self.own_paths = OwnPaths { health: health.into(), status: status.into() };
+        self
+    }
+
     /// Uses this clock and spawns tasks here, instead of on tokio. Sockets still use tokio.
     pub fn env(mut self, env: Env) -> Self {
         self.env = Some(env);
@@ -254,7 +267,14 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
         snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     ) -> Self {
-        let place = Storage::Store(Store { identity, log, snapshots, groups: None, disk: Arc::new(|| None) });
+        let place = Storage::Store(Store {
+            identity,
+            log,
+            snapshots,
+            groups: None,
+            disk: Arc::new(|| None),
+            dir: None,
+        });
         Self::new(OfApp { state: SharedApp::new(), states: States::new(), place })
     }
 
@@ -342,10 +362,10 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let node = self.start_with(id, async |app: OfApp<A>| {
-            let Store { identity, log, snapshots, groups, disk } = app.place.open().await?;
+            let Store { identity, log, snapshots, groups, disk, dir } = app.place.open().await?;
             let state_machine = Box::new(AppMachine::new(app.state, snapshots));
             let groups = groups.map(|store| GroupParts { store, state_machines: app.states.machines() });
-            Ok(OfParts { identity, log, state_machine, groups, disk })
+            Ok(OfParts { identity, log, state_machine, groups, disk, dir })
         });
         Ok(Node::of(node.await?, state, states))
     }
@@ -357,7 +377,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         log: Arc<dyn RaftLogStorage<C>>,
         state_machine: Box<dyn RaftStateMachine<C>>,
     ) -> Self {
-        Self::new(OfParts { identity, log, state_machine, groups: None, disk: Arc::new(|| None) })
+        Self::new(OfParts { identity, log, state_machine, groups: None, disk: Arc::new(|| None), dir: None })
     }
 
     /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes the state machine
@@ -417,10 +437,10 @@ impl<A: App> Storage<A> {
 #[cfg(feature = "sled")]
 async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
     let path = dir.clone();
-    let opened = tokio::task::spawn_blocking(move || SledStore::open(&path, options)).await;
+    let opened = tokio::task::spawn_blocking(move || open_store(&path, options)).await;
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
     let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
-    let store = store.map_err(|error| unusable(error.to_string()))?;
+    let store = store.map_err(unusable)?;
     // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the node remain.
     let weak = Arc::downgrade(&store);
     let disk = move || -> Option<crate::DiskStatus> {
@@ -440,5 +460,26 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
         snapshots: Arc::new(store.snapshots(crate::GROUP)),
         groups: Some(store.clone()),
         identity: store,
+        dir: Some(dir),
     })
+}
+
+/// Opens the store in `dir`. If the node has noted that its cluster has removed this store, moves it aside and creates a new one.
+#[cfg(feature = "sled")]
+fn open_store<C: NodeTypeConfig>(
+    dir: &std::path::Path,
+    options: SledOptions<u64>,
+) -> Result<Arc<SledStore<C>>, String> {
+    let store = SledStore::<C>::open(dir, options.clone()).map_err(|error| error.to_string())?;
+    let old_store = crate::rejoining::Note::read(dir)?.and_then(|note| note.old_store);
+    if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
+        return Ok(store);
+    }
+    drop(store);
+    let aside = openraft_storage_sled::set_aside(dir).map_err(|error| error.to_string())?;
+    tracing::warn!(
+        id = options.node_id, to = %aside.display(),
+        "the old files of this node were moved aside; keep them until the cluster serves all data without them"
+    );
+    SledStore::open(dir, options).map_err(|error| error.to_string())
 }

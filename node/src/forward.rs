@@ -12,10 +12,11 @@ use openraft_client::shared::attempts::Refusal;
 use openraft_client::shared::{HttpClient, MAX_REPLY_BYTES, http_client};
 use openraft_engine::{ClusterId, ClusterVersion, HumanTime};
 use openraft_network_http::{Dialer, KNOWN_VERSION_HEADER, REQUIRES_TLS_HEADER, innermost};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::order::Outcome;
-use crate::whois::{Found, whois};
+use crate::whois::{self, Found, whois};
 use crate::{Token, WriteError, values};
 
 /// The path at which a node receives orders from its peers.
@@ -71,6 +72,23 @@ impl Forwarder {
     /// Asks who listens at `address`, on a connection of its own.
     pub(crate) async fn whois(&self, address: &str) -> Found {
         whois(address, &self.dialer, self.token.as_ref()).await
+    }
+
+    /// Asks the node at `address` for the JSON at `path`.
+    pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
+        whois::ask(address, &self.dialer, self.token.as_ref(), path, None, whois::WITHIN).await
+    }
+
+    /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
+    pub(crate) async fn tell<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+        message: &(impl Serialize + Sync),
+        within: Duration,
+    ) -> Found<T> {
+        let body = serde_json::to_vec(message).unwrap_or_default().into();
+        whois::ask(address, &self.dialer, self.token.as_ref(), path, Some(body), within).await
     }
 
     /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for another group than the

@@ -355,6 +355,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 disk: inner.disk.clone(),
                 details: Arc::new(Map::new),
                 forwarder: inner.forwarder.clone(),
+                rejoining: inner.rejoining.clone(),
                 stop: inner.stop.clone(),
                 open: Mutex::new(None),
                 group: Some(OfGroup { number: group, node: self.downgrade() }),
@@ -370,7 +371,7 @@ impl<C: NodeTypeConfig> OfGroup<C> {
     }
 }
 
-fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
+pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
     let of_role = |role: &str, waiting_for: String| GroupInfo {
         group,
         role: role.to_owned(),
@@ -398,6 +399,9 @@ fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
         learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
         voters: voters.into_iter().collect(),
         applied_index: metrics.applied.map(|log_id| log_id.index),
-        ..of_role(crate::status::role_of(&metrics), String::new())
+        ..of_role(
+            crate::status::role_of(&metrics),
+            crate::misfit::advice(&metrics, Some(group)).unwrap_or_default(),
+        )
     }
 }

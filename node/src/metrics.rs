@@ -273,7 +273,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         );
         let help = "Damaged entries of the log that were replaced by those of other nodes";
         shown.counter("repaired_entries", help, metrics.repaired_entries);
-        shown.gauge("groups", "The other groups of which the node has a replica", self.group_list().len());
+        let groups = self.group_list();
+        shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
+        let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
+        shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let tasks = runtime.metrics().num_alive_tasks();
+            shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);
+        }
         shown.gauge("uptime_seconds", "How long the node has run", status.uptime_s);
 
         let mut text = String::new();

@@ -163,7 +163,7 @@ impl<A: App> Node<A> {
     }
 
     /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that the
-    /// application panicked.
+    /// application panicked. After [`Fatal::Replaced`], shut it down and start it again.
     pub async fn stopped(&self) -> Fatal {
         self.node.stopped().await
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_adapters::{ClientSession, Env, SessionError};
-use openraft_core::{ChangeMembershipError, Raft, TransferError, WriteError, WriteReply};
+use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
 use openraft_engine::{
-    BasicNode, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId, MembershipChange,
+    BasicNode, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,9 @@ pub(crate) enum Order<D> {
     OpenSession(u128),
     /// As `Write`, in a client session: it may be repeated.
     WriteInSession(ClientSession, D),
+    /// Asks whether the removal of this store is committed. Any member answers, after the leader has confirmed that the member is up
+    /// to date. Releases 0.1.0 and 0.2.0 refuse it.
+    IsRemoved(Replica<u64>),
 }
 
 /// The removal of one node.
@@ -126,6 +129,11 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
         Order::Change(wanted) => change(raft, env, wanted, false, within).await,
         Order::ForceChange(wanted) => change(raft, env, wanted, true, within).await,
         Order::Transfer(to) => transfer(raft, to).await,
+        Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
+            Ok(Ok(removed)) => Outcome::done(&removed),
+            Ok(Err(reason)) => Outcome::NotTaken(reason),
+            Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
+        },
         Order::RaiseVersion(to) => {
             let raised = env.timeout(within, raft.raise_version(to)).await;
             match changed(raised, within) {
@@ -208,6 +216,15 @@ fn changed<C: NodeTypeConfig, E>(
         // After an error of a newer kind, the change may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     })
+}
+
+/// Whether a committed membership that is at least as new as this call is without `replica`.
+async fn is_removed<C: NodeTypeConfig>(raft: &Raft<C>, replica: Replica<u64>) -> Result<bool, String> {
+    let read = raft.ensure_linearizable(ReadPolicy::Follower).await.map_err(|error| error.to_string())?;
+    let mut metrics = raft.metrics();
+    // The metrics lag: wait for ones that show the read.
+    let settled = metrics.wait_for(|m| m.applied >= Some(read) && m.membership.log_id <= m.committed).await;
+    settled.map(|m| !m.membership.membership.knows(&replica)).map_err(|_| "the node has ended".to_owned())
 }
 
 async fn transfer<C: NodeTypeConfig>(raft: &Raft<C>, to: Option<u64>) -> Outcome {

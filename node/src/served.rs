@@ -1,4 +1,4 @@
-//! Serves the requests on a node's port that are not Raft messages. It handles the orders that other nodes forward.
+//! Serves the requests on a node's port that are not Raft messages. It handles the orders and questions of other nodes.
 //! Every other request goes to the routes for clients, or to [`Bare`] in a build without them.
 
 use std::convert::Infallible;
@@ -19,8 +19,10 @@ use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::forward::{Address, GROUP_QUERY, MAX_ADDRESS_BYTES, ORDER_PATH};
+use crate::holdings::HOLDINGS_PATH;
 use crate::order::{ORDER_OVERHEAD_BYTES, Order, Outcome, carry_out};
 use crate::raft_node::Inner;
+use crate::rejoining::REJOIN_PATH;
 use crate::{NodeTypeConfig, RaftNode, Token, values};
 
 /// The largest order besides a write: a change of the members.
@@ -29,7 +31,7 @@ const MAX_CHANGE_BYTES: usize = 64 * 1024;
 /// What the answer to a request without the token says in the header `WWW-Authenticate`.
 pub(crate) const SCHEME: &str = "Bearer realm=\"openraft\"";
 
-/// How long the rest of a refused request is read.
+/// How long a small request, or the rest of a refused one, is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Checks the token, if the node has one. Handles the orders of other nodes, and passes all other requests to `rest`.
@@ -86,18 +88,26 @@ where
         } else if request.uri().path() == ORDER_PATH {
             let answer = take_order(self.node.clone(), self.largest, request);
             future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
+        } else if [HOLDINGS_PATH, REJOIN_PATH].contains(&request.uri().path()) {
+            let answer = answer_member(self.node.clone(), request);
+            future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
         } else {
             future::Either::Right(self.rest.call(request).map_ok(|answer| answer.map(Either::Right)))
         }
     }
 }
 
-/// Refuses a request without the token. Up to `largest` bytes of its body are read: if the connection closed with a part
-/// unread, the client might not get the answer.
-async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
+/// Reads up to `largest` bytes of a request that is refused. If the connection closed with a part unread, the client might not get
+/// the answer.
+pub(crate) async fn read_rest(body: Incoming, largest: usize) {
     let mut body = Limited::new(body, largest);
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = timeout(REST_WITHIN, rest).await;
+}
+
+/// Refuses a request without the token.
+pub(crate) async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
+    read_rest(body, largest).await;
     let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; raft-kv \
                    sends the one in --token-file";
     let mut answer = refusal(StatusCode::UNAUTHORIZED, "unauthorized", message);
@@ -116,6 +126,29 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
     let mut answer = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
+}
+
+/// Tells another member what this node has, or takes its order to join again.
+async fn answer_member<C: NodeTypeConfig>(
+    node: Weak<Inner<C>>,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
+    let is_order = request.uri().path() == REJOIN_PATH;
+    if request.method() != if is_order { Method::POST } else { Method::GET } {
+        return refusal(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method_not_allowed",
+            "only other nodes use this path",
+        );
+    }
+    let body = timeout(REST_WITHIN, Limited::new(request.into_body(), MAX_CHANGE_BYTES).collect()).await;
+    let order = body.ok().and_then(|body| serde_json::from_slice(&body.ok()?.to_bytes()).ok());
+    match (node.upgrade().map(|inner| RaftNode { inner }), order) {
+        (None, _) => refusal(StatusCode::SERVICE_UNAVAILABLE, "stopped", "the node has ended"),
+        (Some(node), _) if !is_order => json(&node.holdings()),
+        (Some(node), Some(order)) => json(&node.take_rejoin_order(order).await),
+        (Some(_), None) => refusal(StatusCode::BAD_REQUEST, "bad_query", "this is no order to join again"),
+    }
 }
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.
@@ -224,11 +257,7 @@ impl<C: NodeTypeConfig> Service<Request<Incoming>> for Bare<C> {
         let mut answer = Response::new(Full::default());
         let asked = request.method() == Method::GET && request.uri().path() == crate::whois::STATUS_PATH;
         match self.0.upgrade().filter(|_| asked) {
-            Some(inner) => {
-                let status = serde_json::to_vec(&RaftNode { inner }.status()).unwrap_or_default();
-                answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-                *answer.body_mut() = status.into();
-            }
+            Some(inner) => answer = json(&RaftNode { inner }.status()),
             None => *answer.status_mut() = StatusCode::NOT_FOUND,
         }
         future::ready(Ok(answer))

@@ -6,14 +6,16 @@ use std::time::Duration;
 use futures::future::{FutureExt, join_all};
 use openraft_adapters::NetworkError;
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_core::{Misfit, RaftMetrics, ReadIndexError, ReadPolicy, ServerState};
+use openraft_core::{RaftMetrics, ReadIndexError, ReadPolicy, ServerState};
 use openraft_engine::{BasicNode, ClusterVersion, Member};
-use openraft_multi::Standing;
+use openraft_multi::{GroupStatus, Standing};
 use openraft_network_http::{SnapshotTransfer, Troubles};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::arrival::Waiting;
+use crate::census::advice_for_groups;
+use crate::misfit::{self, Unfit, votes_alone};
 use crate::whois::Found;
 use crate::{NodeTypeConfig, RaftNode};
 
@@ -256,7 +258,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_version: Some(ClusterVersion::NEWEST.0),
             address: inner.address.clone(),
-            role: role(&metrics, &standing, &inner.waiting).to_owned(),
+            role: role(&metrics, &standing, &inner.waiting()).to_owned(),
             cluster: inner.cluster_name.clone(),
             cluster_id: inner.cluster_id().map(|id| id.to_string()),
             store_id: inner.raft.replica().store_id.to_string(),
@@ -273,6 +275,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             ..NodeStatus::default()
         };
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
+        if metrics.misfit.is_none() {
+            status.waiting_for.extend(self.misfits_in_groups());
+        }
         if standing != Standing::Member {
             let listed = inner.listed.iter().map(|(id, node)| (*id, node.addr.clone()));
             let listed =
@@ -298,15 +303,30 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         status
     }
 
+    /// Why this node takes no part in its cluster or group, if it does not, and what to do.
+    fn misfit(&self, metrics: &RaftMetrics<C>) -> Option<String> {
+        misfit::advice(metrics, self.inner.group.as_ref().map(|group| group.number))
+    }
+
+    /// The same for the node's other groups.
+    fn misfits_in_groups(&self) -> Vec<String> {
+        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
+        let misfits = groups.into_iter().filter_map(|(group, status)| {
+            let GroupStatus::Running(replica) = status else { return None };
+            let metrics = replica.raft.metrics();
+            let metrics = metrics.borrow();
+            Some((group, Unfit::of(&metrics)?, votes_alone(&metrics)))
+        });
+        advice_for_groups(self.replica().node_id, misfits)
+    }
+
     /// Why the node should be sent no requests, if it should not.
     pub fn why_not_ready(&self) -> Option<String> {
         let metrics = self.inner.raft.metrics().borrow().clone();
         if let Some(fatal) = &metrics.fatal {
-            return Some(fatal.to_string());
+            return Some(self.inner.why_stopped(fatal.clone()).to_string());
         }
-        if let Some(reason) =
-            self.why_no_member().or_else(|| metrics.misfit.map(|misfit| unfit(metrics.id, misfit)))
-        {
+        if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
             return Some(reason);
         }
         if metrics.current_leader.is_none() {
@@ -358,8 +378,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
             let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
             format!(
-                "node {} was removed from its cluster; ask one of {}. To use it again, let it join again with an empty \
-                 directory",
+                "node {0} was removed from its cluster; ask one of {1}. To use it again, run `raftctl member replace {0}` with its \
+                 address among the endpoints",
                 metrics.id,
                 addresses.join(", ")
             )
@@ -368,8 +388,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Why this node knows no leader.
     pub fn why_no_leader(&self) -> String {
+        if let Some(misfit) = self.misfit(&self.inner.raft.metrics().borrow()) {
+            return misfit;
+        }
         match &*self.inner.standing.borrow() {
-            Standing::Arriving => self.inner.waiting.sentence(),
+            Standing::Arriving => self.inner.waiting().sentence(),
             _ => format!("no leader is known; {}", self.why_no_quorum()),
         }
     }
@@ -443,15 +466,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     fn waiting_for(&self, metrics: &RaftMetrics<C>, standing: &Standing) -> Vec<String> {
         match (&metrics.fatal, standing) {
-            (Some(fatal), _) => vec![fatal.to_string()],
+            (Some(fatal), _) => vec![self.inner.why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
-            (None, Standing::Arriving) => match self.inner.waiting.sentences() {
-                sentences if sentences.is_empty() => vec![self.inner.waiting.sentence()],
+            (None, Standing::Arriving) => match self.inner.waiting().sentences() {
+                sentences if sentences.is_empty() => vec![self.inner.waiting().sentence()],
                 sentences => sentences,
             },
             (None, Standing::Member) if metrics.removed => Vec::new(),
             (None, Standing::Member) if metrics.misfit.is_some() => {
-                metrics.misfit.map(|misfit| unfit(metrics.id, misfit)).into_iter().collect()
+                self.misfit(metrics).into_iter().collect()
             }
             (None, Standing::Member) if metrics.current_leader.is_none() => {
                 vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
@@ -464,31 +487,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                     _ => None,
                 });
                 let damaged = metrics.damaged.map(|index| {
-                    format!(
-                        "for entry {index} of its log, which is damaged on its disk: it asks the other members for it"
-                    )
+                    let remedy = match metrics.membership.membership.nodes().len() {
+                        1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
+                        _ => "it asks the other members for it",
+                    };
+                    format!("for entry {index} of its log, which is damaged on its disk: {remedy}")
                 });
                 waits.chain(damaged).collect()
             }
         }
     }
-}
-
-/// Why a member takes no part, and what to do.
-fn unfit(id: u64, misfit: Misfit) -> String {
-    let why = match misfit {
-        Misfit::SetBack => {
-            "its directory lacks entries that it had acknowledged, or holds others: it was set back to an older copy, or is damaged"
-        }
-        Misfit::LostVote => "its log is damaged, so it does not know for whom it voted last",
-        _ => {
-            "the leader knows it on another directory: this one belongs to an earlier cluster, or was replaced"
-        }
-    };
-    format!(
-        "node {id} takes no part in its cluster, because {why}. Stop it, remove it from the cluster, and let it join again with an \
-         empty directory"
-    )
 }
 
 /// The members with what the leader knows of them.

@@ -1,5 +1,6 @@
 //! Starts a node from its builder: the listener, the core, the server, and then forming or joining the cluster.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
@@ -14,14 +15,16 @@ use openraft_network_http::{HttpNetwork, RaftSlot, ServerParts, SnapshotTransfer
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
+use super::early::{self, Early};
 use super::{GroupParts, NodeBuilder, OfParts};
 use crate::arrival::{Arrival, Surroundings, Waiting};
 use crate::forward::Forwarder;
 use crate::metrics::Counters;
 use crate::parts::NodeNetwork;
 use crate::raft_node::{Inner, Open, ServerTask};
+use crate::rejoining::{Note, Rejoining};
 use crate::served::Served;
-use crate::{NodeTypeConfig, RaftNode, StartError, check};
+use crate::{NodeStatus, NodeTypeConfig, RaftNode, StartError, check};
 
 impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// Binds, opens the parts when that has succeeded, and starts.
@@ -53,7 +56,14 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         check::reachable(&format!("node {id}"), &address)?;
         check::members(&address, &self.join)?;
 
-        let OfParts { identity, log, state_machine, groups, disk } = open(self.machine).await?;
+        let OfParts { identity, log, state_machine, groups, disk, dir } = open(self.machine).await?;
+        let note = match &dir {
+            Some(dir) => {
+                Note::read(dir).map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?
+            }
+            None => None,
+        };
+        let rejoining = Rejoining::new(dir, self.promote);
         if let Some(tls) = &self.tls {
             let cluster = &identity.identity().cluster_name;
             tls.check_cluster_name(cluster).map_err(|error| StartError::Incomplete(error.to_string()))?;
@@ -87,19 +97,35 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             Some(_) => network.clone(),
             None => Arc::new(http()),
         };
-        let formation = Arc::new(Formation::new(identity.clone(), list.clone()));
+        // A node that joins again helps nobody to form a cluster.
+        let founders = if note.is_some() { BTreeMap::new() } else { list.clone() };
+        let formation = Arc::new(Formation::new(identity.clone(), founders));
         let Identity { replica, cluster_name, .. } = identity.identity();
         let slot = RaftSlot::with_transfers(transfers.clone());
-        let raft = Raft::start(RaftParts {
+        let parts = RaftParts {
             config: self.config.clone(),
             replica,
             env: env.clone(),
             network: network.clone(),
             log,
             state_machine,
-        })
-        .await
-        .map_err(|error| StartError::Node { id, reason: error.to_string() })?;
+        };
+        let (listener, early_listener) = early::twice(listener)
+            .map_err(|source| StartError::Listen { address: listens_at.clone(), source })?;
+        let (report, cause) = watch::channel(String::new());
+        let early = Early {
+            token: self.token.clone(),
+            own_paths: self.own_paths,
+            largest: usize::try_from(self.config.max_proposal_bytes).unwrap_or(usize::MAX),
+            cause,
+            status: NodeStatus { address: address.clone(), ..NodeStatus::default() },
+        };
+        let raft = tokio::select! {
+            biased;
+            started = Raft::start_reporting(parts, report) => started,
+            never = early.serve(early_listener, identity.clone(), self.limits.clone(), self.tls.clone()).boxed() => match never {},
+        };
+        let raft = raft.map_err(|error| StartError::Node { id, reason: error.to_string() })?;
 
         let groups = match groups.zip(of_groups) {
             Some((GroupParts { store, state_machines }, network)) => {
@@ -135,13 +161,15 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         }
         let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node.clone());
         let given: Vec<BasicNode> = others.chain(self.join.iter().cloned()).collect();
-        let (arrival, waiting) = if self.join.is_empty() {
-            (Arrival::Forming, Waiting::Forming(formation.status(), list.clone()))
-        } else {
-            let me = BasicNode::new(address.clone());
-            let joining = Joining::new(identity.clone(), me, self.join, self.promote);
-            let waiting = Waiting::Joining(joining.waiting());
-            (Arrival::Joining(joining), waiting)
+        let me = BasicNode::new(address.clone());
+        let arrival = match note {
+            Some(note) => Arrival::Joining(note.joining(identity.clone(), me)),
+            None if self.join.is_empty() => Arrival::Forming,
+            None => Arrival::Joining(Joining::new(identity.clone(), me, self.join, self.promote)),
+        };
+        let waiting = match &arrival {
+            Arrival::Forming => Waiting::Forming(formation.status(), list.clone()),
+            Arrival::Joining(joining) => Waiting::Joining(joining.waiting()),
         };
         let with = Surroundings {
             raft: raft.clone(),
@@ -154,6 +182,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             dialer: dialer.clone(),
             token: self.token.clone(),
             groups: groups.clone(),
+            rejoining: rejoining.clone(),
         };
         let (standing_tx, standing) = watch::channel(with.standing());
         let arriving = with.arrive(arrival, standing_tx);
@@ -182,6 +211,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
                 disk,
                 details: self.details,
                 forwarder: Forwarder::new(env.clone(), dialer, self.token.clone()),
+                rejoining,
                 stop,
                 open: Mutex::new(Some(Open {
                     identity: identity.clone(),

@@ -19,6 +19,10 @@ mod parts;
 mod proxies;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod refused;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod replacing;
 mod shared;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod teach;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod waiting;

@@ -138,13 +138,13 @@ async fn two_nodes_with_one_id_are_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_directory_was_wiped_is_told_that_it_must_join() {
+async fn a_node_whose_directory_was_wiped_is_told_that_it_must_be_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (list, mut nodes) = cluster::<Words>(dir.path(), 3).await;
     end([nodes.remove(0)]).await;
     std::fs::remove_dir_all(dir.path().join("node-1")).unwrap();
     let wiped = node::<Words>(dir.path(), 1).cluster(list).start().await.unwrap();
-    let row = "the directory of node … was wiped or replaced, … have it join again: with its old list it waits for ever";
+    let row = "the directory of node … was wiped or replaced, … or replace the member";
     why_not_written(&wiped, word, row).await;
     end(nodes.into_iter().chain([wiped])).await;
 }

@@ -55,7 +55,7 @@ async fn a_joiner_with_the_id_of_a_member_is_refused_by_that_one_and_by_others()
     let dir = tempfile::tempdir().unwrap();
     let (list, nodes) = cluster::<Words>(dir.path(), 2).await;
     lead(&nodes[1], &nodes[0]).await;
-    let row = "node … is a member on the store …: if its directory was replaced, remove the node first";
+    let row = "node … is a member on the store";
     for (asked, row) in [(0, "this is node … itself: give the new node another id"), (1, row)] {
         let data = dir.path().join(format!("double-{asked}"));
         let double = Node::<Words>::builder(1, data).join([list[asked].1.clone()]).listen("127.0.0.1:0");
@@ -85,7 +85,7 @@ async fn a_node_that_was_removed_and_is_started_again_says_so() {
     let removed = node::<Words>(dir.path(), 3).cluster(list).start().await.unwrap();
     // Until the others tell it of its removal, it acts as a member and forwards writes.
     soon(removed.raft().metrics().wait_for(|metrics| metrics.removed)).await.unwrap();
-    let row = "was removed from its cluster; ask one of …. To use it again, let it join again with an empty directory";
+    let row = "was removed from its cluster; ask one of …. To use it again, run … with its address among the endpoints";
     why_not_written(&removed, word, row).await;
     end(nodes.into_iter().chain([removed])).await;
 }

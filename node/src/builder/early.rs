@@ -1,0 +1,139 @@
+//! Answers on the node's port while its start waits for the snapshot of another member: the node is live and not ready, and says why.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::{self, BoxFuture, FutureExt};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, StatusCode};
+use openraft_adapters::{
+    FormReply, FormRequest, FormationServer, IdentityStore, JoinReply, JoinRequest, JoinServer,
+};
+use openraft_engine::{BasicNode, ClusterVersion};
+use openraft_network_http::{RaftSlot, ServerLimits, ServerParts, Tls};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tower_service::Service;
+
+use crate::served::{json, read_rest, refusal, refuse};
+use crate::whois::STATUS_PATH;
+use crate::{NodeStatus, NodeTypeConfig, Token};
+
+const HEALTH_PATH: &str = "/node/v1/health";
+const STARTING: &str = "it is starting, and waits for a snapshot";
+
+/// The paths of the application that say what `health` and `status` of the admin routes say.
+#[derive(Clone, Default)]
+pub(super) struct OwnPaths {
+    pub(super) health: String,
+    pub(super) status: String,
+}
+
+/// The answers to clients.
+#[derive(Clone)]
+pub(super) struct Early {
+    pub(super) token: Option<Token>,
+    pub(super) own_paths: OwnPaths,
+    /// The largest body that is read before a refusal, in bytes.
+    pub(super) largest: usize,
+    /// Why the node cannot restore its own state; empty as long as it can.
+    pub(super) cause: watch::Receiver<String>,
+    /// The status without its reason. The caller gives the address; the rest comes from the identity.
+    pub(super) status: NodeStatus,
+}
+
+impl Early {
+    /// Begins to serve once there is a cause, and never returns. In an ordinary start, connections wait in the listener.
+    pub(super) async fn serve<C: NodeTypeConfig>(
+        mut self,
+        listener: TcpListener,
+        identity: Arc<dyn IdentityStore<C>>,
+        limits: ServerLimits,
+        tls: Option<Tls>,
+    ) -> Infallible {
+        if self.cause.wait_for(|cause| !cause.is_empty()).await.is_ok() {
+            let known = identity.identity();
+            self.status = NodeStatus {
+                id: known.replica.node_id,
+                pid: std::process::id(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                known_version: Some(ClusterVersion::NEWEST.0),
+                role: "starting".to_owned(),
+                cluster: known.cluster_name,
+                cluster_id: known.cluster_id.map(|id| id.to_string()),
+                store_id: known.replica.store_id.to_string(),
+                ..self.status
+            };
+            let (formation, join) = (Arc::new(NotYet), Arc::new(NotYet));
+            let raft = RaftSlot::default();
+            let parts = ServerParts { identity, raft, formation, join, app: self, limits };
+            openraft_network_http::serve_with_tls(listener, parts, tls, future::pending()).await;
+        }
+        future::pending().await
+    }
+
+    fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
+        let waits = format!(
+            "for the snapshot of another member, because it cannot restore its own ({}). Start the other members. If all have lost \
+             theirs, restore a backup",
+            *self.cause.borrow()
+        );
+        let asks_for = |paths: [&str; 2]| method == Method::GET && paths.contains(&path);
+        if asks_for([HEALTH_PATH, &self.own_paths.health]) {
+            json(&serde_json::json!({ "status": "ok" }))
+        } else if asks_for([STATUS_PATH, &self.own_paths.status]) {
+            json(&NodeStatus { waiting_for: vec![waits], ..self.status.clone() })
+        } else {
+            refusal(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not_ready",
+                &format!("the node is starting, and waits {waits}"),
+            )
+        }
+    }
+}
+
+impl Service<Request<Incoming>> for Early {
+    type Response = Response<Full<Bytes>>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        if self.token.as_ref().is_some_and(|token| !token.is_in(request.headers())) {
+            return refuse(request.into_body(), self.largest).map(Ok).boxed();
+        }
+        let answer = self.answer(request.method(), request.uri().path());
+        read_rest(request.into_body(), self.largest).map(|()| Ok(answer)).boxed()
+    }
+}
+
+/// The answers to nodes that want to form or join a cluster. Both ask again.
+struct NotYet;
+
+#[async_trait]
+impl<C: NodeTypeConfig> FormationServer<C> for NotYet {
+    async fn form(&self, _: FormRequest<u64>) -> FormReply<u64> {
+        FormReply::Refused { reason: STARTING.to_owned() }
+    }
+}
+
+#[async_trait]
+impl<C: NodeTypeConfig> JoinServer<C> for NotYet {
+    async fn join(&self, _: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
+        JoinReply::NotNow { reason: STARTING.to_owned() }
+    }
+}
+
+/// Two listeners for one socket.
+pub(super) fn twice(listener: TcpListener) -> std::io::Result<(TcpListener, TcpListener)> {
+    let listener = listener.into_std()?;
+    Ok((TcpListener::from_std(listener.try_clone()?)?, TcpListener::from_std(listener)?))
+}

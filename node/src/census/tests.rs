@@ -1,0 +1,137 @@
+use super::*;
+use crate::GroupInfo;
+
+/// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its number.
+pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
+    let answer =
+        |id: &u64| (*id, Holdings { id: *id, store_id: store(*id), can_rejoin: true, ..Holdings::default() });
+    Census {
+        members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
+        voter_sets: vec![(1..=count).collect()],
+        answers: answering.iter().map(answer).collect(),
+    }
+}
+
+pub(crate) fn store(number: u64) -> StoreId {
+    StoreId(number.into())
+}
+
+impl Census {
+    /// Gives each of the `voters` that answers a replica of `group`. All take the first voter for the leader.
+    pub(crate) fn with(mut self, group: u64, voters: &[u64]) -> Self {
+        for (id, holdings) in self.answers.iter_mut().filter(|(id, _)| voters.contains(id)) {
+            let role = if *id == voters[0] { "leader" } else { "follower" }.to_owned();
+            let (leader, applied_index) = (Some(voters[0]), Some(5));
+            holdings.groups.push(HeldReplica {
+                info: GroupInfo {
+                    group,
+                    role,
+                    leader,
+                    applied_index,
+                    voters: voters.to_vec(),
+                    ..GroupInfo::default()
+                },
+                group_id: Some(ClusterId(voters[0].into())),
+                store_id: Some(store(*id)),
+                stores: voters.iter().map(|id| (*id, store(*id))).collect(),
+                voter_sets: vec![voters.iter().copied().collect()],
+                unfit: None,
+            });
+        }
+        self
+    }
+
+    pub(crate) fn changed(mut self, id: u64, change: impl FnOnce(&mut Holdings)) -> Self {
+        change(self.answers.get_mut(&id).unwrap());
+        self
+    }
+
+    /// As if all nodes ran release 0.2.0.
+    pub(crate) fn of_the_earlier_release(mut self) -> Self {
+        for held in self.answers.values_mut().flat_map(|holdings| &mut holdings.groups) {
+            *held = HeldReplica { info: held.info.clone(), ..HeldReplica::default() };
+        }
+        self
+    }
+
+    fn needs(&self, id: u64) -> Vec<u64> {
+        self.endangered_by(&BTreeSet::from([id])).into_iter().collect()
+    }
+}
+
+#[test]
+fn a_group_needs_a_voter_without_which_the_members_that_answer_are_no_majority() {
+    let census =
+        cluster(5, &[1, 2, 3, 4]).with(7, &[1, 2, 3]).with(8, &[1, 2, 5]).with(9, &[3]).with(10, &[3, 4]);
+    let needed = |census: &Census| [1, 2, 3, 4, 5].map(|id| census.needs(id));
+    let expected = [vec![8], vec![8], vec![9, 10], vec![10], vec![]];
+    assert_eq!(needed(&census), expected);
+    assert_eq!(needed(&census.of_the_earlier_release()), expected);
+}
+
+#[test]
+fn a_voter_counts_only_in_the_cluster_on_the_named_store_and_while_it_takes_part() {
+    let sound = || cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]);
+    assert!(sound().needs(1).is_empty());
+    let mut removed = sound();
+    removed.members.remove(&3);
+    for census in [
+        removed,
+        sound().changed(3, |node| node.groups.clear()),
+        sound().changed(3, |node| node.groups[0].store_id = Some(store(99))),
+        sound().changed(3, |node| node.groups[0].unfit = Some(Unfit::SetBack)),
+        sound().changed(3, |node| node.groups[0].info.role = "stopped".to_owned()),
+    ] {
+        assert_eq!(census.needs(1), [7], "{census:?}");
+    }
+}
+
+#[test]
+fn during_a_change_a_group_needs_a_majority_of_both_voter_sets() {
+    let joint = |node: &mut Holdings| node.groups[0].voter_sets.insert(0, BTreeSet::from([1]));
+    assert_eq!(cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(1, joint).needs(1), [7]);
+}
+
+#[test]
+fn a_replica_that_does_not_start_is_needed_if_it_is_the_only_copy() {
+    let info = GroupInfo { group: 7, role: "failed".to_owned(), ..GroupInfo::default() };
+    let failed = |node: &mut Holdings| node.groups.push(HeldReplica { info, ..HeldReplica::default() });
+    assert_eq!(cluster(3, &[1, 2, 3]).changed(2, failed).needs(2), [7]);
+}
+
+#[test]
+fn a_leader_that_is_only_remembered_or_has_lost_its_majority_is_none() {
+    let census = cluster(5, &[1, 2, 3]).with(7, &[1, 2, 4]).with(8, &[4, 1, 2]).with(9, &[1, 4, 5]);
+    let health = census.health();
+    assert_eq!(health.faults(), ["no node leads the groups 8, 9; no answer comes from the nodes 4, 5"]);
+    assert_eq!(census.of_the_earlier_release().health(), health);
+}
+
+#[test]
+fn the_leader_of_a_twin_does_not_hide_that_the_first_group_has_none() {
+    let health = cluster(3, &[1, 3]).with(7, &[2, 3]).with(7, &[1]).health();
+    assert_eq!((health.groups, health.leaderless), (2, vec![7]));
+}
+
+#[test]
+fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
+    let contradicted = |node: &mut Holdings| node.groups[0].unfit = Some(Unfit::Contradicted);
+    let faults = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(3, contradicted).health().faults();
+    assert!(
+        matches!(&faults[..], [fault] if fault.starts_with("node 3 takes no part in the group 7")),
+        "{faults:?}"
+    );
+}
+
+#[test]
+fn only_a_group_that_has_not_ended_prevents_a_backup() {
+    let census = cluster(2, &[1, 2]).with(7, &[2]);
+    assert!(census.why_no_backup().unwrap().contains("the group 7"));
+    let ended = census.changed(2, |node| node.groups[0].info.role = "destroyed".to_owned());
+    assert_eq!(ended.why_no_backup(), None);
+}
+
+#[test]
+fn of_many_groups_a_message_names_the_first() {
+    assert!(named("group", &(1..=25).collect()).ends_with("19, 20 and 5 more"));
+}
