@@ -147,6 +147,12 @@ impl Client {
         Self { http: Http::new(access), ..self }
     }
 
+    /// A client like this one, of other endpoints. `None` if there are none.
+    pub(crate) fn of(&self, endpoints: Vec<String>) -> Option<Self> {
+        (!endpoints.is_empty())
+            .then(|| Self { http: self.http.clone(), ..Self::new(endpoints, self.timeout) })
+    }
+
     /// For large amounts of work: the time limit begins again whenever the leader answers that it is overloaded.
     pub fn patient(self) -> Self {
         Self { patient: true, ..self }
@@ -157,7 +163,7 @@ impl Client {
         self.call_at(Whom::Leader, call, repeat).await
     }
 
-    /// Sends `call`, a read, to one endpoint after the other until it succeeds, is refused, or its time is over. Always begins with
+    /// Sends `call`, which may be repeated, to one endpoint after the other until it succeeds, is refused, or its time is over. Always begins with
     /// the first endpoint, so that a node that is up again is used again.
     pub async fn call_anyone(&self, call: &Call) -> Result<Answered, CallError> {
         self.call_at(Whom::Anyone, call, Repeat::Freely).await

@@ -1,17 +1,17 @@
 //! An operator's commands for every cluster whose nodes run [`openraft_node`]: the program `raftctl`, and the same commands
 //! for the command lines of other programs.
 //!
-//! To have them in a program of your own, add [`Command`] to its commands, and describe the program in a [`Program`]:
+//! To have them in a program of your own, add [`Commands`] to its commands, and describe the program in a [`Program`]:
 //!
 //! ```
 //! use clap::{CommandFactory, FromArgMatches, Parser};
-//! use openraft_ctl::{Command, Environment, Program};
+//! use openraft_ctl::{Commands, Environment, Program};
 //!
 //! /// A shop.
 //! #[derive(Parser)]
 //! struct Cli {
 //!     #[command(subcommand)]
-//!     command: Command,
+//!     command: Commands,
 //! }
 //!
 //! const SHOP: Program = Program {
@@ -39,8 +39,9 @@
 //!
 //! # Layout
 //!
-//! - [`Command`]: the commands. [`options`]: their options. [`Program`]: whose commands they are.
-//! - [`status`]: status and health, with the [`table`] of nodes. [`members`]: who is in the cluster. [`groups`]: its groups. [`orders`]: transfer of
+//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options. [`Program`]: whose commands they are.
+//! - [`status`], with the [`table`] of nodes, and `health`. [`members`]: who is in the cluster; `replace` brings one back.
+//!   [`groups`]: its groups. [`orders`]: transfer of
 //!   leadership, snapshots, the version. [`backup`]: a backup and its restoring; [`download`] copies it.
 //! - [`doctor`], [`recover`], [`go_back`]: for directories of nodes that do not run.
 //! - [`client`]: finds the leader, and repeats what may be repeated. `verdict` decides what may; `targets` whom to ask next.
@@ -55,11 +56,13 @@ pub mod address;
 pub mod backup;
 pub mod client;
 mod command;
+mod commands;
 pub mod doctor;
 pub mod download;
 pub mod exit;
 pub mod go_back;
 pub mod groups;
+mod health;
 pub mod http;
 pub mod members;
 pub mod options;
@@ -68,6 +71,7 @@ pub mod output;
 mod program;
 pub mod progress;
 pub mod recover;
+mod replace;
 pub mod spoken;
 pub mod status;
 pub mod table;
@@ -76,4 +80,5 @@ pub mod verdict;
 pub mod wire;
 
 pub use command::Command;
+pub use commands::Commands;
 pub use program::{Environment, Program};

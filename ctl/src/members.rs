@@ -4,16 +4,27 @@ use http::Method;
 use openraft_node::{MemberStatus, MembersAnswer, NodeStatus};
 use serde::Serialize;
 
-use crate::client::{CallError, Client, Repeat};
+use crate::client::{Answered, CallError, Client, Repeat};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
-use crate::status::node_status;
-use crate::wire::{MEMBERS_PATH, STATUS_PATH};
+use crate::status::{answering, is_of_an_earlier_release, node_status};
+use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
 /// Carries out one of the commands.
 pub async fn member(command: MemberCommand) -> Result<(), Failure> {
+    run(command, Groups::Protect).await
+}
+
+/// What a removal does about groups that need the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Groups {
+    Protect,
+    Ignore,
+}
+
+pub(crate) async fn run(command: MemberCommand, groups: Groups) -> Result<(), Failure> {
     match command {
         MemberCommand::List { cluster, output } => list(&cluster.client()?, output).await,
         MemberCommand::Add { cluster, output, address, learner } => {
@@ -22,8 +33,7 @@ pub async fn member(command: MemberCommand) -> Result<(), Failure> {
             output.show(&answer, format!("ok, node {id} is a member {what}\n"))
         }
         MemberCommand::Remove { cluster, output, id, force } => {
-            let path = format!("{MEMBERS_PATH}{id}{}", query(force));
-            let answer = change(&cluster.client()?, Method::DELETE, path).await?;
+            let answer = remove(&cluster.client()?, id, force, groups).await?;
             let text = match answer.log_index {
                 Some(index) => format!("ok, node {id} is removed, log index {index}\n"),
                 None => format!("ok, node {id} is no member\n"),
@@ -43,8 +53,50 @@ fn query(ForceOption { force }: ForceOption) -> &'static str {
     if force { "?force=true" } else { "" }
 }
 
+async fn remove(
+    client: &Client,
+    id: u64,
+    force: ForceOption,
+    groups: Groups,
+) -> Result<MembersAnswer, Failure> {
+    if groups == Groups::Ignore {
+        let path = format!("{MEMBERS_PATH}{id}?despite_groups=true&force={}", force.force);
+        match client.call(&Call::new(Method::DELETE, path), Repeat::Freely).await {
+            // A leader of an earlier release does not know the parameter, and does not look at groups.
+            Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {}
+            result => return changed(result),
+        }
+    }
+    let call = Call::new(Method::DELETE, format!("{MEMBERS_PATH}{id}{}", query(force)));
+    // Only a node of this release looks at the groups, and the leader may be of an earlier one.
+    let checking = match groups {
+        Groups::Protect => instead_of_an_earlier_leader(client).await,
+        Groups::Ignore => None,
+    };
+    changed(match checking {
+        Some(checking) => checking.call_anyone(&call).await,
+        None => client.call(&call, Repeat::Freely).await,
+    })
+}
+
+/// Unless the leader is seen to run this release: a client of the endpoints that do, if there are any.
+async fn instead_of_an_earlier_leader(client: &Client) -> Option<Client> {
+    let found = answering(client).await;
+    let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
+    if statuses().any(|status| status.leader == Some(status.id) && !is_of_an_earlier_release(status)) {
+        return None;
+    }
+    let newer = found
+        .into_iter()
+        .filter(|(_, status)| status.as_ref().is_ok_and(|status| !is_of_an_earlier_release(status)));
+    client.of(newer.map(|(endpoint, _)| endpoint).collect())
+}
+
 async fn change(client: &Client, method: Method, path: String) -> Result<MembersAnswer, Failure> {
-    let result = client.call(&Call::new(method, path), Repeat::Freely).await;
+    changed(client.call(&Call::new(method, path), Repeat::Freely).await)
+}
+
+fn changed(result: Result<Answered, CallError>) -> Result<MembersAnswer, Failure> {
     let answered = result.map_err(|error| match error {
         CallError::OutcomeUnknown { reason } => Failure::OutcomeUnknown(format!(
             "outcome unknown: {reason}; `member list` shows the current members"
@@ -81,7 +133,7 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
     }
     if new.cluster_id != ours.cluster_id {
         return Err(Failure::error(format!(
-            "node {} at {address} belongs to another cluster, {:?}: give it an empty directory, and let it join {}",
+            "node {} at {address} belongs to another cluster, {:?}: start it on a new directory, and let it join {}",
             new.id, new.cluster, ours.address
         )));
     }

@@ -209,6 +209,8 @@ pub enum MemberCommand {
         learner: bool,
     },
     /// Remove a voter or a learner. A leader first hands over its leadership.
+    ///
+    /// This is refused if a group in which the node votes would be left without a majority of voters that answer.
     Remove {
         /// The nodes to ask.
         #[command(flatten)]

@@ -1,5 +1,6 @@
-//! `status` and `health`: ask every endpoint about itself. They show each answer without waiting for nodes that do not answer.
+//! `status`: asks every endpoint about itself, and shows each answer without waiting for nodes that do not answer.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -8,26 +9,28 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
 use openraft_node::NodeStatus;
-use serde::Serialize;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::exit::Failure;
+use crate::health::{self, Scope};
 use crate::http::{Answer, Call};
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
 use crate::spoken;
-use crate::table::{self, Table};
+use crate::table::{self, Found, Table};
 use crate::wire::{self, ErrorBody};
 
 use crate::client::Client;
 
 /// Answers that come within this time are shown together, in the order of the endpoints.
-const TOGETHER: Duration = Duration::from_millis(300);
+pub(crate) const TOGETHER: Duration = Duration::from_millis(300);
+/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may hang.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How often `--watch` shows the nodes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// Returns the results of `asked`: first those that come within the time `together`, in order, and then each as it comes.
-fn as_they_come<T>(
+pub(crate) fn as_they_come<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
     together: impl Future,
 ) -> impl Stream<Item = Vec<T>> {
@@ -47,6 +50,7 @@ fn as_they_come<T>(
 }
 
 /// Prints the status of every endpoint. `program` is the name of the command with which an operator can raise the version.
+/// Fails if none answers, or if they belong to different clusters.
 pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure> {
     if options.watch {
         return watch(program, options).await;
@@ -69,7 +73,30 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     if found.iter().all(|(_, status)| status.is_err()) {
         return Err(Failure::error("no endpoint answers; are the nodes running, and is --endpoints right?"));
     }
+    one_cluster(&found)?;
+    health::warn_of_groups(&client, &found).await;
     Ok(())
+}
+
+/// Fails if the nodes that answer belong to different clusters.
+pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
+    let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (endpoint, status) in found {
+        if let Ok(NodeStatus { cluster_id: Some(id), .. }) = status {
+            clusters.entry(id).or_default().push(endpoint);
+        }
+    }
+    if clusters.len() < 2 {
+        return Ok(());
+    }
+    let each: Vec<String> =
+        clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
+    Err(Failure::error(format!(
+        "the endpoints belong to {} different clusters, each with data of its own: {}. `restore` and `recover` make a new cluster \
+         from one directory; the other nodes must join that one",
+        clusters.len(),
+        each.join("; ")
+    )))
 }
 
 /// Shows the table every second. A node that does not answer within a second counts as down.
@@ -83,12 +110,13 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
         let (found, ()) = tokio::join!(join_all(asked), sleep(WATCH_EVERY));
         let text =
             Table::default().lines(&found) + &table::releases(&found) + &table::version(program, &found);
-        say(format!("{begin}{}\n", fitted(text)))?;
+        let apart = one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
+        say(format!("{begin}{}\n", fitted(text + &apart)))?;
     }
 }
 
 /// Breaks long lines on a terminal. A program that reads the output gets whole lines.
-fn fitted(text: String) -> String {
+pub(crate) fn fitted(text: String) -> String {
     if std::io::stdout().is_terminal() { spoken::wrapped(&text) } else { text }
 }
 
@@ -106,6 +134,18 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
     (endpoint.to_owned(), status)
 }
 
+/// The status of the endpoints that answer soon.
+pub(crate) async fn answering(client: &Client) -> Vec<Found> {
+    let asked =
+        client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Whether the node runs a release that knows nothing of the groups of other members.
+pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
+    ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
+}
+
 fn json_of((endpoint, status): &(String, Result<NodeStatus, String>)) -> serde_json::Value {
     match status {
         Ok(status) => serde_json::json!({ "endpoint": endpoint, "status": status }),
@@ -113,52 +153,9 @@ fn json_of((endpoint, status): &(String, Result<NodeStatus, String>)) -> serde_j
     }
 }
 
-/// Whether an endpoint is healthy.
-#[derive(Serialize)]
-struct Health<'a> {
-    endpoint: &'a str,
-    healthy: bool,
-    /// Why not, if it is not.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<String>,
-}
-
-/// Asks every endpoint whether it is healthy. Fails if one is not.
+/// Asks every endpoint whether it is healthy. Fails if one is not, or if they belong to different clusters.
 pub async fn health(options: HealthOptions) -> Result<(), Failure> {
-    let client = options.cluster.client()?;
-    let (path, well) = match options.live {
-        true => (wire::HEALTH_PATH, "runs"),
-        false => (wire::READY_PATH, "is ready"),
-    };
-    let call = &Call::new(Method::GET, path);
-    let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
-    let mut groups = std::pin::pin!(as_they_come(asked, sleep(TOGETHER)));
-    let mut unwell = 0;
-    while let Some(group) = groups.next().await {
-        for health in group {
-            let text = match &health.reason {
-                None => format!("{} {well}\n", health.endpoint),
-                Some(reason) => format!("{reason}\n"),
-            };
-            unwell += usize::from(!health.healthy);
-            options.output.show(&health, fitted(text))?;
-        }
-    }
-    match unwell {
-        0 => Ok(()),
-        _ => Err(Failure::error(format!("not healthy: {unwell} of {} endpoints", client.endpoints().len()))),
-    }
-}
-
-async fn health_of<'a>(client: &Client, endpoint: &'a str, call: &Call) -> Health<'a> {
-    let reason = match client.ask(endpoint, call).await {
-        Ok(answer) if answer.status.is_success() => None,
-        Ok(answer) => {
-            Some(format!("{endpoint} is not ready: {}", ErrorBody::message_of(answer.status, &answer.body)))
-        }
-        Err(error) => Some(error.to_string()),
-    };
-    Health { endpoint, healthy: reason.is_none(), reason }
+    health::check(options, Scope::Endpoints).await
 }
 
 #[cfg(test)]

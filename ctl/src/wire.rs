@@ -11,6 +11,8 @@ pub const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 pub const STATUS_PATH: &str = "/node/v1/status";
 /// The groups of a node.
 pub const GROUPS_PATH: &str = "/node/v1/groups";
+/// The state of the groups of all members.
+pub(crate) const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
 /// Transfers the leadership.
 pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
 /// Raises the version of the cluster.

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use openraft_node::Node;
 use openraft_node::compiled_once::Sum;
+use openraft_node::{Node, RaftMetrics};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
@@ -54,6 +54,8 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, endpoints) = cluster(dir.path()).await;
     nodes[0].write(5).await.unwrap();
+    let [file, restored] = ["state", "restored"].map(|name| dir.path().join(name).display().to_string());
+    assert!(done(&endpoints, &["backup", &file]).await.contains("up to log index"));
     nodes[0].groups().lead(7).await.unwrap();
 
     let status = done(&endpoints, &["status"]).await;
@@ -71,8 +73,6 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let members = done(&endpoints, &["member", "list", "--json"]).await;
     assert_eq!(members.lines().count(), 2, "{members}");
 
-    let [file, restored] = ["state", "restored"].map(|name| dir.path().join(name).display().to_string());
-    assert!(done(&endpoints, &["backup", &file]).await.contains("up to log index"));
     let arguments = ["restore", &file, "--data", &restored, "--id", "4", "--address", "127.0.0.1:9"];
     let said = done("", &arguments).await;
     assert!(said.contains("Start your program as node 4"), "{said}");
@@ -117,6 +117,60 @@ async fn the_doctor_reads_directories_and_finds_one_changed_byte() {
     let output = raftctl("", &["doctor", "--json", data.to_str().unwrap()]).await;
     assert_eq!(output.status.code(), Some(1), "{}", text(&output.stdout));
     assert!(text(&output.stdout).contains("damaged"), "{}", text(&output.stdout));
+}
+
+/// What it prints on standard error, if it ends with 1.
+async fn failed(endpoints: &str, arguments: &[&str]) -> String {
+    let output = raftctl(endpoints, arguments).await;
+    assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
+    text(&output.stderr).to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut nodes, _) = cluster(dir.path()).await;
+    let two = format!("{},{}", nodes[0].address(), nodes[1].address());
+    nodes[1].groups().lead(7).await.unwrap();
+    let seven = nodes[2].groups().join(7, [nodes[1].address()]).await.unwrap();
+    let votes = |m: &RaftMetrics<_>| {
+        m.membership.membership.voters().len() == 1 && m.membership.membership.is_voter(&3)
+    };
+    seven.raft().metrics().wait_for(votes).await.unwrap();
+    done(&two, &["health", "--cluster"]).await;
+
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    nodes[0].write(1).await.unwrap();
+    assert!(failed(&two, &["health", "--cluster"]).await.contains("no node leads the group 7"));
+    done(&two, &["health"]).await;
+    for command in ["remove", "replace"] {
+        assert!(failed(&two, &["member", command, "3"]).await.contains("the group 7"), "{command}");
+    }
+    assert!(done(&two, &["member", "remove", "3", "--despite-groups"]).await.contains("is removed"));
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endpoints_of_two_clusters_are_not_taken_for_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = Vec::new();
+    for id in 1..=2 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let alone = [(id, listener.local_addr().unwrap().to_string())];
+        let node =
+            Node::<Sum>::builder(id, dir.path().join(id.to_string())).cluster(alone).listener(listener);
+        nodes.push(node.start().await.unwrap());
+        nodes.last().unwrap().ready().await.unwrap();
+    }
+    let both = format!("{},{}", nodes[0].address(), nodes[1].address());
+    for arguments in [&["status"][..], &["status", "--json"], &["health"], &["member", "replace", "2"]] {
+        assert!(failed(&both, arguments).await.contains("2 different clusters"), "{arguments:?}");
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
 }
 
 #[tokio::test]

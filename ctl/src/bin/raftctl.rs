@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::{Command, Environment, Program};
+use openraft_ctl::{Commands, Environment, Program};
 
 const RAFTCTL: Program = Program {
     name: "raftctl",
@@ -20,7 +20,7 @@ const RAFTCTL: Program = Program {
     },
     start: |node| {
         format!(
-            "Start your program as node {} on this directory, at {}. Let further nodes join\nit there, each with an empty \
+            "Start your program as node {} on this directory, at {}. Let further nodes join\nit there, each with a new \
              directory.\n",
             node.id, node.address
         )
@@ -45,7 +45,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Ours {
     #[command(flatten)]
-    Operator(Command),
+    Operator(Commands),
     /// Print what makes a shell complete the commands.
     ///
     /// For bash: raftctl completions bash > ~/.local/share/bash-completion/completions/raftctl

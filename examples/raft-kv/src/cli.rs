@@ -103,7 +103,7 @@ pub(crate) enum Command {
     /// For JSON, use `list --values --json`.
     Export(ExportOptions),
     #[command(flatten)]
-    Operator(openraft_ctl::Command),
+    Operator(openraft_ctl::Commands),
     /// Put load on the cluster and measure it.
     ///
     /// Each client has one operation under way. Prints the operations per second and how long the answered ones took. An

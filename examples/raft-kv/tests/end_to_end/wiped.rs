@@ -57,7 +57,7 @@ fn one_wiped_node_of_three_takes_no_part_and_the_others_go_on() {
 }
 
 #[test]
-fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so() {
+fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so_until_it_is_replaced() {
     let (mut cluster, started) = Cluster::start(&[]);
     let id = (1..=3).find(|id| *id != started.leader).unwrap();
     stdout_of(&cluster.client("put", &["k", "old"]));
@@ -76,7 +76,7 @@ fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so() {
 
     eventually("the node to say what is wrong and what to do", || {
         let status = cluster.status(id)?["waiting_for"].to_string();
-        (status.contains("set back to an older copy") && status.contains("join again")).then_some(())
+        (status.contains("set back to an older copy") && status.contains("member replace")).then_some(())
     });
     let why = cluster.http(id, "GET", "/readyz", b"").error(503, "not_ready");
     assert!(why.contains("set back to an older copy"), "{why}");
@@ -84,4 +84,14 @@ fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so() {
         let status = cluster.status(started.leader)?["waiting_for"].to_string();
         status.contains(&format!("for node {id}: it does not follow its leader")).then_some(())
     });
+
+    // The same process goes on with a new store.
+    let old = cluster.status(id).unwrap();
+    stdout_of(&cluster.client("member replace", &[&id.to_string()]));
+    let new = eventually("the node to vote again", || {
+        cluster.status(id).filter(|new| new["role"] == "follower" && new["store_id"] != old["store_id"])
+    });
+    assert_eq!(new["pid"], old["pid"]);
+    assert_eq!(cluster.http(id, "GET", "/v1/kv/k", b"").body, b"new");
+    assert!(stdout_of(&cluster.client("member replace", &[&id.to_string()])).contains("stays as it is"));
 }

@@ -1,0 +1,117 @@
+//! `Commands`: all commands of this release.
+//!
+//! Programs match on [`Command`] and build its variants, so it gains neither variants nor fields. What came later is added to its
+//! command line here.
+
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
+
+use crate::exit::Failure;
+use crate::health::{self, Scope};
+use crate::options::{HealthOptions, MemberCommand};
+use crate::replace::{self, ReplaceOptions};
+use crate::{Command, Program, members};
+
+const WHOLE_CLUSTER: &str = "whole_cluster";
+const DESPITE_GROUPS: &str = "despite_groups";
+
+/// An operator's commands: those of [`Command`], and `member replace`, `member remove --despite-groups` and `health --cluster`.
+#[derive(Debug)]
+pub struct Commands(Chosen);
+
+#[derive(Debug)]
+enum Chosen {
+    ClusterHealth(HealthOptions),
+    RemoveDespiteGroups(MemberCommand),
+    Replace(ReplaceOptions),
+    Other(Command),
+}
+
+impl Commands {
+    /// Carries it out.
+    ///
+    /// # Errors
+    /// Why it was not done, or not with certainty.
+    pub async fn run(self, program: &Program) -> Result<(), Failure> {
+        match self.0 {
+            Chosen::ClusterHealth(options) => health::check(options, Scope::Cluster).await,
+            Chosen::RemoveDespiteGroups(command) => members::run(command, members::Groups::Ignore).await,
+            Chosen::Replace(options) => replace::replace(options).await,
+            Chosen::Other(command) => command.run(program).await,
+        }
+    }
+
+    /// See [`Command::is_quiet`].
+    pub fn is_quiet(&self) -> bool {
+        matches!(&self.0, Chosen::Other(command) if command.is_quiet())
+    }
+}
+
+fn flag(id: &'static str, long: &'static str, help: &'static str) -> Arg {
+    Arg::new(id).long(long).help(help).action(ArgAction::SetTrue)
+}
+
+/// Changes the subcommand `name`, which keeps its place in the help.
+fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::Command) -> clap::Command {
+    parent.mut_subcommands(|command| if command.get_name() == name { change(command) } else { command })
+}
+
+fn with_additions(program: clap::Command) -> clap::Command {
+    let program = change(program, "health", |health| {
+        let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
+        health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
+    });
+    change(program, "member", |member| {
+        let member = change(member, "remove", |remove| {
+            let help = "Remove the node even if a group then has no majority of voters that answer. Its data may be lost";
+            remove.arg(flag(DESPITE_GROUPS, "despite-groups", help))
+        });
+        let replace = ReplaceOptions::augment_args(clap::Command::new("replace"));
+        member.subcommand(replace.about(replace::ABOUT).long_about(format!(
+            "{}.\n\n{}",
+            replace::ABOUT,
+            replace::DETAILS
+        )))
+    })
+}
+
+impl Subcommand for Commands {
+    fn augment_subcommands(program: clap::Command) -> clap::Command {
+        with_additions(Command::augment_subcommands(program))
+    }
+
+    fn augment_subcommands_for_update(program: clap::Command) -> clap::Command {
+        with_additions(Command::augment_subcommands_for_update(program))
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        Command::has_subcommand(name)
+    }
+}
+
+impl FromArgMatches for Commands {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        if let Some(replace) = matches_of(matches, &["member", "replace"]) {
+            return ReplaceOptions::from_arg_matches(replace).map(|options| Self(Chosen::Replace(options)));
+        }
+        let is_set =
+            |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));
+        Ok(Self(match Command::from_arg_matches(matches)? {
+            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) => Chosen::ClusterHealth(options),
+            Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
+                Chosen::RemoveDespiteGroups(command)
+            }
+            command => Chosen::Other(command),
+        }))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|chosen| *self = chosen)
+    }
+}
+
+/// The arguments of the subcommand at `path`, if that one was chosen.
+fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
+    path.iter().try_fold(matches, |matches, name| {
+        matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
+    })
+}

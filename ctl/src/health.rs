@@ -1,0 +1,164 @@
+//! `health`: asks every endpoint whether it can serve, and one of them about the groups of all members.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::Method;
+use openraft_node::GroupsHealth;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::HealthOptions;
+use crate::status::{TOGETHER, as_they_come, fitted, node_status, one_cluster};
+use crate::table::Found;
+use crate::wire::{self, ErrorBody};
+
+/// How long a group may be without a leader. An election takes less.
+const LEADERLESS: Duration = Duration::from_secs(10);
+/// The pause before the groups are looked at again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// How long members may take to answer if their groups only cause warnings. The check of a container must not time out because
+/// another node hangs.
+const GLANCE: Duration = Duration::from_millis(300);
+/// How long they may take otherwise.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// What must be healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The endpoints. A fault of a group is a warning.
+    Endpoints,
+    /// The groups of all members too.
+    Cluster,
+}
+
+/// Whether an endpoint is healthy.
+#[derive(Serialize)]
+struct Health<'a> {
+    endpoint: &'a str,
+    healthy: bool,
+    /// Why not, if it is not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Failure> {
+    let client = options.cluster.client()?;
+    let (path, well) = match options.live {
+        true => (wire::HEALTH_PATH, "runs"),
+        false => (wire::READY_PATH, "is ready"),
+    };
+    let call = &Call::new(Method::GET, path);
+    let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
+    let mut answers = std::pin::pin!(as_they_come(asked, sleep(TOGETHER)));
+    let (mut unwell, mut found) = (0, Vec::new());
+    while let Some(together) = answers.next().await {
+        for (health, status) in together {
+            let text = match &health.reason {
+                None => format!("{} {well}\n", health.endpoint),
+                Some(reason) => format!("{reason}\n"),
+            };
+            unwell += usize::from(!health.healthy);
+            found.extend(status);
+            options.output.show(&health, fitted(text))?;
+        }
+    }
+    one_cluster(&found)?;
+    let groups = match scope {
+        Scope::Cluster => check_groups(async || groups_health(&client, &found, LOOK).await).await,
+        Scope::Endpoints if options.live => Ok(()),
+        Scope::Endpoints => {
+            warn_of_groups(&client, &found).await;
+            Ok(())
+        }
+    };
+    let endpoints = (unwell > 0).then(|| format!("{unwell} of {} endpoints", client.endpoints().len()));
+    let faults: Vec<String> = endpoints.into_iter().chain(groups.err()).collect();
+    if faults.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::error(format!("not healthy: {}", faults.join("; "))))
+    }
+}
+
+/// Also returns the status of an endpoint that answers.
+async fn health_of<'a>(client: &Client, endpoint: &'a str, call: &Call) -> (Health<'a>, Option<Found>) {
+    let (answer, status) = tokio::join!(client.ask(endpoint, call), node_status(client, endpoint));
+    let reason = match answer {
+        Ok(answer) if answer.status.is_success() => None,
+        Ok(answer) => {
+            Some(format!("{endpoint} is not ready: {}", ErrorBody::message_of(answer.status, &answer.body)))
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    (Health { endpoint, healthy: reason.is_none(), reason }, status.1.is_ok().then_some(status))
+}
+
+/// The state of the groups, from the first of the `found` members that tells it.
+async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Result<GroupsHealth, String> {
+    let call =
+        Call::new(Method::GET, format!("{}?within_ms={}", wire::GROUPS_HEALTH_PATH, within.as_millis()));
+    let is_member = |(_, status): &&Found| {
+        status.as_ref().is_ok_and(|status| status.last_log_index.is_some() && status.role != "removed")
+    };
+    for (endpoint, _) in found.iter().filter(is_member) {
+        if let Ok(answer) = client.http().call(endpoint, &call, 2 * within).await
+            && answer.status.is_success()
+            && let Ok(health) = serde_json::from_slice(&answer.body)
+        {
+            return Ok(health);
+        }
+    }
+    Err("no endpoint tells the state of the groups; only members of release 0.3.0 or later do".to_owned())
+}
+
+/// Prints what is wrong with the groups now, on standard error.
+pub(crate) async fn warn_of_groups(client: &Client, found: &[Found]) {
+    for fault in groups_health(client, found, GLANCE).await.unwrap_or_default().faults() {
+        eprint!("{}", fitted(format!("warning: {fault}\n")));
+    }
+}
+
+/// Looks at the groups until each has shown a leader. An error names those that have shown none for [`LEADERLESS`], and the
+/// nodes that take no part.
+async fn check_groups(look: impl AsyncFn() -> Result<GroupsHealth, String>) -> Result<(), String> {
+    let mut health = look().await?;
+    let end = Instant::now() + LEADERLESS;
+    while !health.leaderless.is_empty() && Instant::now() < end {
+        sleep(PAUSE).await;
+        let before = std::mem::replace(&mut health, look().await?).leaderless;
+        health.leaderless.retain(|group| before.binary_search(group).is_ok());
+    }
+    let faults = health.faults();
+    if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks groups that have no leader in these ranges of seconds.
+    async fn checked(leaderless: &[(u64, std::ops::Range<u64>)]) -> Result<(), String> {
+        let begun = Instant::now();
+        let look = async || {
+            let mut health = GroupsHealth::default();
+            let now = leaderless.iter().filter(|(_, during)| during.contains(&begun.elapsed().as_secs()));
+            health.leaderless = now.map(|(group, _)| *group).collect();
+            Ok(health)
+        };
+        check_groups(look).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_group_that_has_no_leader_for_all_of_ten_seconds_fails_the_check() {
+        assert_eq!(checked(&[]).await, Ok(()));
+        assert_eq!(checked(&[(7, 0..9), (8, 5..60)]).await, Ok(()));
+        assert_eq!(
+            checked(&[(7, 0..11), (8, 0..3), (9, 5..60)]).await,
+            Err("no node leads the group 7".to_owned())
+        );
+    }
+}

@@ -1,0 +1,131 @@
+//! `member replace`: finds a member that can carry out the replacement, and waits until the node is back.
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use openraft_node::{NodeStatus, ReplacedNode, Replacement};
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use crate::client::{CallError, Client};
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::status::{answering, is_of_an_earlier_release, node_status, one_cluster};
+use crate::wire::MEMBERS_PATH;
+
+pub(crate) const ABOUT: &str = "Let a node come back with a new store";
+pub(crate) const DETAILS: &str = "\
+    For a node whose directory was set back to an older copy, is damaged, or is lost. The cluster and all groups remove the old \
+    store. The node moves its old files into a subdirectory, and joins again. If it does not run, start it afterwards on a new \
+    directory, with its old command line.\n\n\
+    A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
+    then, because the cluster forgets its address.\n\n\
+    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy.";
+
+/// The pause before the members are asked again whether the node is back.
+const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Args, Debug)]
+pub(crate) struct ReplaceOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The id of the node.
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+}
+
+#[derive(Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    replacement: Replacement,
+    /// Whether the node is a member now.
+    member: bool,
+}
+
+pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptions) -> Result<(), Failure> {
+    let client = cluster.client()?;
+    let found = answering(&client).await;
+    one_cluster(&found)?;
+    let answering: Vec<(&String, &NodeStatus)> =
+        found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?))).collect();
+    let node = answering.iter().map(|(_, status)| *status).find(|status| status.id == id);
+    let others = client.of(other_members(id, &answering)).ok_or_else(|| {
+        Failure::error(format!(
+            "no member other than node {id} answers among the endpoints. If there is none, keep its directory, and see `recover`"
+        ))
+    })?;
+
+    let query = node.map(|node| format!("?address={}", node.address)).unwrap_or_default();
+    let call = Call::new(Method::POST, format!("{MEMBERS_PATH}{id}/replace{query}"));
+    let answered = others.call_anyone(&call).await.map_err(|error| match error {
+        CallError::OutcomeUnknown { reason } => {
+            Failure::OutcomeUnknown(format!("outcome unknown: {reason}; repeat the command"))
+        }
+        error => error.of_an_earlier_release("replace a node"),
+    })?;
+    let replacement: Replacement = answered.json("the node is replaced")?;
+    let member = match replacement.node {
+        ReplacedNode::TakesPart => true,
+        ReplacedNode::Removed => false,
+        _ => timeout(cluster.timeout(), until_member(&others, id)).await.is_ok(),
+    };
+    let shown = Shown { replacement, member };
+    output.show(&shown, describe(id, &shown))
+}
+
+/// Whom to ask: the endpoints other than the node `id`, or else the members that it names. Nodes of this release come first.
+fn other_members(id: u64, answering: &[(&String, &NodeStatus)]) -> Vec<String> {
+    let mut others: Vec<_> = answering.iter().filter(|(_, status)| status.id != id).collect();
+    others.sort_by_key(|(_, status)| is_of_an_earlier_release(status));
+    let mut endpoints: Vec<String> = others.iter().map(|(endpoint, _)| (*endpoint).clone()).collect();
+    if endpoints.is_empty() {
+        let members = answering.iter().flat_map(|(_, status)| &status.members);
+        endpoints = members.filter(|member| member.id != id).map(|member| member.address.clone()).collect();
+    }
+    endpoints
+}
+
+/// Waits until a leader has the node `id` as a member that answers.
+async fn until_member(client: &Client, id: u64) {
+    let is_back = async |endpoint: &String| loop {
+        let mut asked = node_status(client, endpoint).await.1;
+        if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
+            asked = node_status(client, leader).await.1;
+        }
+        let members = asked.map(|status| status.members).unwrap_or_default();
+        if members.iter().any(|member| member.id == id && member.matched_index.is_some()) {
+            return;
+        }
+        sleep(PAUSE).await;
+    };
+    futures::future::select_all(client.endpoints().iter().map(|endpoint| Box::pin(is_back(endpoint)))).await;
+}
+
+fn describe(id: u64, Shown { replacement, member }: &Shown) -> String {
+    let node = match (replacement.node, member) {
+        (ReplacedNode::TakesPart, _) => "takes part in its cluster, and stays as it is",
+        (_, true) => "is a member again, with a new store, and catches up",
+        (ReplacedNode::Restarts, _) => {
+            "is removed, and has stopped. Start it again: it moves its old files aside, and joins with a new store"
+        }
+        (ReplacedNode::Joins, _) => {
+            "is removed, and asks to join with a new store; `status` shows what it waits for"
+        }
+        _ => {
+            "is no member now. Start it on a new directory, and it joins. If it runs or has its old directory, start it and \
+             repeat this command with its address among the endpoints"
+        }
+    };
+    let groups = match replacement.groups.len() {
+        0 => String::new(),
+        count => format!(
+            "groups that have removed its old replica: {count}; the program must let it join them again\n"
+        ),
+    };
+    format!("ok, node {id} {node}\n{groups}")
+}
