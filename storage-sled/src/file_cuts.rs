@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use openraft_adapters::engine::{LogId, SnapshotMeta};
-use openraft_adapters::{GroupStore, IdentityStore, SnapshotMetaOf};
+use openraft_adapters::{IdentityStore, SnapshotMetaOf};
 use rustix::io::Errno;
 use tempfile::tempdir;
 
@@ -63,7 +63,7 @@ fn a_snapshot_is_the_old_or_the_new_one_after_a_power_cut_and_the_new_one_once_i
         sink.finish().await.unwrap();
         snapshots.install(&meta(2)).await.unwrap();
         returned.push((disk.steps().len(), 2));
-        store.clear(1).await.unwrap();
+        snapshots.remove_all().await.unwrap();
         returned.push((disk.steps().len(), 0));
     };
     calls.now_or_never().unwrap();
