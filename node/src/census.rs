@@ -222,13 +222,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.census(None, CENSUS_WITHIN).await.why_no_backup()
     }
 
-    /// Asks all members at once. `also` is the id and address of a node that may be no member.
+    /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member has this id.
     pub(crate) async fn census(&self, also: Option<(u64, &str)>, within: Duration) -> Census {
         let own = self.holdings();
         let (me, cluster_id) = (own.id, own.cluster_id);
         let members = self.members_now().members.into_iter().map(|(id, (_, address))| (id, address));
-        let mut addresses: BTreeMap<u64, String> = members.collect();
-        addresses.extend(also.map(|(id, address)| (id, address.to_owned())));
+        let also = also.map(|(id, address)| (id, address.to_owned()));
+        let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
+        addresses.extend(members);
         addresses.remove(&me);
         let asked = addresses.into_iter().map(|(id, address)| {
             async move {

@@ -138,3 +138,39 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
     }
 }
+
+#[cfg(all(test, feature = "routes"))]
+mod tests {
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use openraft_adapters::Env;
+    use openraft_network_http::Dialer;
+
+    use super::*;
+    use crate::NodeStatus;
+    use crate::whois::{STATUS_PATH, WITHIN};
+
+    /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
+    async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {
+        let (role, store_id) = (role.to_owned(), StoreId(0xab).to_string());
+        let status = Json(NodeStatus { id: 2, role, store_id, ..NodeStatus::default() });
+        let mut node = Router::new().route(STATUS_PATH, get(move || async { status }));
+        if let Some(groups) = groups {
+            node = node.route(GROUPS_PATH, get(move || async { Json(groups) }));
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(listener, node.fallback(crate::admin::unknown_route)).into_future());
+        Holdings::at(&Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None), &address).await
+    }
+
+    #[tokio::test]
+    async fn a_node_of_an_earlier_release_is_asked_for_its_status_and_its_groups() {
+        let seven = GroupInfo { group: 7, ..GroupInfo::default() };
+        let node = found("follower", Some(vec![seven.clone()])).await.unwrap();
+        assert_eq!((node.id, node.store_id, node.can_rejoin), (2, StoreId(0xab), false));
+        assert_eq!(node.groups[0].info, seven);
+        assert!(found("follower", None).await.unwrap().groups.is_empty());
+        assert!(found("starting", None).await.is_none(), "its groups are not known yet");
+    }
+}

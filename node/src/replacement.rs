@@ -157,7 +157,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// store, it first stops with [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and its next start moves the old files
     /// aside. A sound member is left as it is, so this may be repeated.
     ///
-    /// `address` says where the node is, which the cluster no longer knows once it has removed it.
+    /// `address` says where the node is if it is no member any more. A member is asked at the address that the cluster knows.
     ///
     /// # Errors
     /// [`WriteError::Refused`], and nothing was changed: if the cluster or a group has no majority without the node, if the node has
@@ -192,7 +192,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             self.remove(Removal { despite_groups: true, ..Removal::of(id) }).await?;
             tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
         }
-        let address = address.or_else(|| Some(census.members.get(&id)?.1.clone()));
+        let address = census.members.get(&id).map(|(_, known)| known.clone()).or(address);
         let node = match plan.tell.zip(address) {
             Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,
             None if plan.takes_part => ReplacedNode::TakesPart,

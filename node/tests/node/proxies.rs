@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use openraft_node::axum::http::{StatusCode, Uri};
 use openraft_node::{Client, Node, WriteError, axum};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::shared::{Words, addresses, end};
 
@@ -106,4 +107,22 @@ async fn a_client_writes_without_its_session_when_the_cluster_at_its_addresses_h
     assert_eq!(client.write("in a session".to_owned()).await, Ok(7));
     restored.store(true, Ordering::Relaxed);
     assert_eq!(client.write("without one".to_owned()).await, Ok(7));
+}
+
+#[tokio::test]
+async fn a_node_without_a_leader_refuses_a_write_within_the_time_that_its_client_names() {
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
+    let node = Node::<Words>::builder(1, dir.path()).cluster(list).serve_clients();
+    let node = node.config(|config| config.write_timeout_ms = 3_600_000).start().await.unwrap();
+    let mut stream = TcpStream::connect(node.address()).await.unwrap();
+    let request = "POST /node/v1/app/write HTTP/1.1\r\nhost: node\r\nconnection: close\r\nopenraft-within-ms: 100\r\n\
+                   content-length: 3\r\n\r\n\"a\"";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    tokio::time::timeout(Duration::from_secs(120), stream.read_to_string(&mut answer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(answer.contains("not_proposed"), "{answer}");
+    end([node]).await;
 }

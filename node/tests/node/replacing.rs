@@ -129,6 +129,11 @@ async fn a_node_that_has_lost_its_disk_comes_back_with_its_old_settings_whenever
     let data = dir.path().join("node-3");
     let (list, mut nodes) = with_a_group(dir.path()).await;
     let mut third = nodes.pop().unwrap();
+    // Another process with this id is no reason to remove the sound member.
+    let stray = Node::<Words>::builder(3, dir.path().join("stray")).join([&list[0].1]).listen("127.0.0.1:0");
+    let stray = stray.start().await.unwrap();
+    assert_eq!(replace(&nodes, Some(stray.address())).await, ReplacedNode::TakesPart);
+    end([stray]).await;
     for (joins, runs) in [(false, false), (false, true), (true, true)] {
         end([third]).await;
         std::fs::remove_dir_all(&data).unwrap();
