@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
 use crate::system::{
-    copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner, private_file, read_at,
-    room, sync_dir,
+    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner,
+    private_file, read_at, room, sync_dir,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -158,6 +158,11 @@ impl SegmentFile for OpenFile {
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         read_at(&self.file, bytes, at)
+    }
+
+    fn stop_reading_ahead(&self) {
+        // If this fails, more blocks count as damaged than need to.
+        let _ = cache_single_pages(&self.file);
     }
 
     #[cfg(unix)]

@@ -43,6 +43,10 @@ pub(crate) trait SegmentFile: Send + Sync + 'static {
     /// Fills `bytes` from the place `at` on. Both ends must be within the file.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
 
+    /// From now on, a read fails only for the blocks that it asks for. Until then, the system may read several blocks as one, and
+    /// fail them all.
+    fn stop_reading_ahead(&self) {}
+
     /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync) returns.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 

@@ -80,6 +80,7 @@ pub(crate) fn read_around(file: &dyn SegmentFile, bytes: &mut [u8], mut at: u64)
         Err(error) if is_unreadable(&error) => {}
         read => return read.map(|()| Vec::new()),
     }
+    file.stop_reading_ahead();
     let mut unreadable = Vec::new();
     let (first, rest) = bytes.split_at_mut(bytes.len().min(BLOCK - (at % BLOCK as u64) as usize));
     for part in [first].into_iter().chain(rest.chunks_mut(BLOCK)) {

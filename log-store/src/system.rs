@@ -233,3 +233,11 @@ pub fn drop_cached(file: &File) -> io::Result<()> {
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
     Ok(())
 }
+
+/// Makes the system read and cache `file` page by page. Linux reads ahead in larger units, and one damaged block makes its whole
+/// unit unreadable for as long as this is cached.
+pub(crate) fn cache_single_pages(file: &File) -> io::Result<()> {
+    #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random)?;
+    drop_cached(file)
+}

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use rand::rngs::SmallRng;
@@ -252,7 +253,12 @@ impl Disk for MemoryDisk {
         if syncs {
             content.sync();
         }
-        Ok(Arc::new(MemoryFile { id, len: content.bytes.len() as u64, disk: self.0.clone() }))
+        Ok(Arc::new(MemoryFile {
+            id,
+            len: content.bytes.len() as u64,
+            disk: self.0.clone(),
+            unit: READ_AHEAD.into(),
+        }))
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -268,7 +274,7 @@ impl Disk for MemoryDisk {
         state.step()?;
         state.created.clear();
         state.removed.clear();
-        Ok(Arc::new(MemoryFile { id, len: bytes, disk: self.0.clone() }))
+        Ok(Arc::new(MemoryFile { id, len: bytes, disk: self.0.clone(), unit: READ_AHEAD.into() }))
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
@@ -288,7 +294,12 @@ impl Disk for MemoryDisk {
     }
 }
 
+/// How many blocks are read as one, until a file is told not to.
+const READ_AHEAD: usize = 4;
+
 struct MemoryFile {
+    /// How many blocks are read as one.
+    unit: AtomicUsize,
     id: u64,
     len: u64,
     disk: Arc<Mutex<DiskState>>,
@@ -310,7 +321,9 @@ impl SegmentFile for MemoryFile {
         }
         let mut state = locked(&self.disk);
         let Content { bytes: content, unreadable, .. } = state.file(self.id)?;
-        let blocks = at as usize / BLOCK..(at as usize + bytes.len()).div_ceil(BLOCK);
+        let unit = self.unit.load(Relaxed);
+        let (first, end) = (at as usize / BLOCK, (at as usize + bytes.len()).div_ceil(BLOCK));
+        let blocks = first / unit * unit..end.next_multiple_of(unit);
         if unreadable.range(blocks).next().is_some() {
             // What a failed read leaves in the buffer is not defined.
             bytes.fill(0xA5);
@@ -320,6 +333,10 @@ impl SegmentFile for MemoryFile {
             content.get(at as usize..at as usize + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?,
         );
         Ok(())
+    }
+
+    fn stop_reading_ahead(&self) {
+        self.unit.store(1, Relaxed);
     }
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
