@@ -7,22 +7,22 @@ use openraft_node::Backup;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::download::download_checked;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::{BackupOptions, RestoreOptions};
 use crate::progress::Progress;
 use crate::wire;
 
-use crate::download::download;
-
-/// Writes a backup, and reads it back if it is a file.
+/// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
-    download(&options.cluster, &Call::new(Method::GET, path), Some(&options.file)).await?;
-    if !options.file.is_file() {
-        return Ok(());
-    }
-    let backup = open(&options.file).await?;
+    let call = Call::new(Method::GET, path);
+    let written = download_checked(&options.cluster, &call, Some(&options.file), |new| {
+        Box::pin(async move { open(&new).await })
+    });
+    let Some(mut backup) = written.await? else { return Ok(()) };
+    backup.file = options.file;
     options.output.show(&Found::of(&backup), describe(&backup))
 }
 
@@ -41,7 +41,8 @@ pub struct Restored {
 
 /// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start that node.
 pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> String) -> Result<(), Failure> {
-    let backup = open(&options.file).await?;
+    let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
+    let backup = open(file).await?;
     let mut text = describe(&backup);
     if options.data.is_none() {
         text += "The file is intact. With --data, --id and --address it is restored.\n";
@@ -60,7 +61,8 @@ pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> Strin
         json!({ "node": id, "data": data.display().to_string(), "address": address, "cluster": cluster });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
-        "Node {id} is the only member of a new cluster now, in {}.\n{}",
+        "Node {id} is the only member of a new cluster now, in {}.\n\
+         Restore on one machine only: each restore makes another cluster.\n{}",
         restored.data.display(),
         start(&restored)
     );

@@ -1,24 +1,43 @@
 //! What `export` and `backup` share: the state of one node, copied as it comes.
 
+mod replacement;
+
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::{Method, Response};
+use futures::future::BoxFuture;
+use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use openraft_node::HumanTime;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use self::replacement::Replacement;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
 use crate::progress::Progress;
 use crate::wire::{self, ErrorBody};
 
+/// Reads a file that was just written, and says what it holds.
+type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
+
 /// Copies what the first endpoint answers to `call` that gives it, to `output` or else to standard output. Once it has begun, a
-/// break is an error: another node's view may be of another moment.
+/// break is an error: another node's view may be of another moment. `-` is standard output too. Only its owner can read a file.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
+    download_checked(cluster, call, output, |_| Box::pin(async { Ok(()) })).await.map(drop)
+}
+
+/// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check` has found; `None`
+/// if the output is no file, and so cannot be read again.
+pub(crate) async fn download_checked<T>(
+    cluster: &ClusterOptions,
+    call: &Call,
+    output: Option<&Path>,
+    check: Check<T>,
+) -> Result<Option<T>, Failure> {
+    let output = output.filter(|file| file.as_os_str() != "-");
     let client = cluster.client()?;
     let patience = cluster.timeout();
     // A line in between would spoil what is printed to the same terminal.
@@ -30,14 +49,19 @@ pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Pat
             Ok(response) if response.status().is_success() => {
                 let body = response.into_body();
                 return match output {
-                    Some(file) => write_file(body, patience, file, &progress).await,
-                    None => copy(body, patience, &mut tokio::io::stdout(), &progress).await,
+                    Some(file) => write_file(body, patience, file, progress, check).await,
+                    None => copy(body, patience, &mut tokio::io::stdout(), &progress).await.map(|()| None),
                 };
             }
             Ok(response) => {
                 let status = response.status();
                 let body = response.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
-                reasons.push(format!("{endpoint}: {}", ErrorBody::message_of(status, &body)));
+                let reason = format!("{endpoint}: {}", ErrorBody::message_of(status, &body));
+                if status == StatusCode::UNPROCESSABLE_ENTITY {
+                    // It is final. Another node might give its state only because it knows less.
+                    return Err(Failure::error(reason));
+                }
+                reasons.push(reason);
             }
             Err(reason) => reasons.push(reason),
         }
@@ -64,36 +88,28 @@ async fn open(
     }
 }
 
-/// Writes `file` as a whole: what was there before stays until the new content is complete and durable.
-async fn write_file(
+/// Writes `file` as a whole: what was there before stays until the new content is complete, durable, and has passed `check`.
+async fn write_file<T>(
     body: Incoming,
     patience: Duration,
     file: &Path,
-    progress: &Progress,
-) -> Result<(), Failure> {
+    progress: Progress,
+    check: Check<T>,
+) -> Result<Option<T>, Failure> {
     let failed = |e: io::Error| Failure::error(format!("{} cannot be written: {e}", file.display()));
     // Where a link leads is replaced, not the link.
     let file = &tokio::fs::canonicalize(file).await.unwrap_or_else(|_| file.to_owned());
     if tokio::fs::metadata(file).await.is_ok_and(|found| !found.is_file()) {
         // A pipe or a device holds nothing that could be lost, and cannot be replaced.
         let mut out = tokio::fs::File::options().write(true).open(file).await.map_err(failed)?;
-        return copy(body, patience, &mut out, progress).await;
+        return copy(body, patience, &mut out, &progress).await.map(|()| None);
     }
-    let mut name = file.clone().into_os_string();
-    name.push(".partial");
-    let partial = PathBuf::from(name);
-    let write = async {
-        let mut out = tokio::fs::File::create(&partial).await.map_err(failed)?;
-        copy(body, patience, &mut out, progress).await?;
-        out.sync_all().await.map_err(failed)?;
-        tokio::fs::rename(&partial, file).await.map_err(failed)
-    };
-    let result = write.await;
-    if result.is_err() {
-        // It may not be there.
-        let _ = tokio::fs::remove_file(&partial).await;
-    }
-    result
+    let replacement = Replacement::begin(file).map_err(failed)?;
+    copy(body, patience, &mut replacement.output().map_err(failed)?, &progress).await?;
+    drop(progress);
+    let checked = check(replacement.path().to_owned()).await?;
+    replacement.finish().map_err(failed)?;
+    Ok(Some(checked))
 }
 
 /// Copies all that comes. A node from which nothing comes for `patience` counts as gone.

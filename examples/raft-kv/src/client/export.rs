@@ -19,6 +19,7 @@ pub(crate) async fn export(options: ExportOptions) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
     use std::path::Path;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -56,5 +57,13 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing half written is left");
         export_of("a\t2\n", 4, &backup).await.unwrap();
         assert_eq!(std::fs::read_to_string(&backup).unwrap(), "a\t2\n");
+    }
+
+    #[tokio::test]
+    async fn only_its_owner_can_read_an_export() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("export");
+        export_of("a\t1\n", 4, &file).await.unwrap();
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 }

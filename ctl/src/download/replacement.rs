@@ -1,0 +1,121 @@
+//! A private file that is written beside its place, and takes that place when it is complete.
+
+use std::fs::{self, File, Permissions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// The mode of a file that holds the data of every client.
+const PRIVATE: u32 = 0o600;
+
+/// The new content of a file, in `FILE.partial`. It is removed if it is dropped before [`finish`](Self::finish).
+pub(super) struct Replacement {
+    place: PathBuf,
+    partial: PathBuf,
+    /// Locked, so that a second command does not take it for a leftover.
+    new: File,
+    finished: bool,
+}
+
+impl Replacement {
+    /// Creates the new file for `place`, which only its owner can open from the first moment on.
+    pub(super) fn begin(place: &Path) -> io::Result<Self> {
+        let partial = place.with_added_extension("partial");
+        if let Ok(left) = File::open(&partial) {
+            lock(&left)?;
+        }
+        // What a killed command has left may have a wider mode, so it is not used again.
+        match fs::remove_file(&partial) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let new = File::options().write(true).create_new(true).mode(PRIVATE).open(&partial)?;
+        lock(&new)?;
+        Ok(Self { place: place.to_owned(), partial, new, finished: false })
+    }
+
+    /// Where the new content is until it is finished.
+    pub(super) fn path(&self) -> &Path {
+        &self.partial
+    }
+
+    pub(super) fn output(&self) -> io::Result<tokio::fs::File> {
+        self.new.try_clone().map(tokio::fs::File::from_std)
+    }
+
+    /// Puts the new file in its place, durably. It has the owner of the file that it replaces, and no wider mode.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        if let Ok(old) = fs::metadata(&self.place) {
+            // Only root can give a file away, and some file systems have neither modes nor owners.
+            let _ = self.new.set_permissions(Permissions::from_mode(old.mode() & PRIVATE));
+            let _ = fchown(&self.new, Some(old.uid()), Some(old.gid()));
+        }
+        self.new.sync_all()?;
+        fs::rename(&self.partial, &self.place)?;
+        self.finished = true;
+        match File::open(self.place.with_file_name(".")) {
+            // A directory that this user may write and not list cannot be synced.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+            dir => dir?.sync_all(),
+        }
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if !self.finished {
+            // The error that led here says more than one of this call.
+            let _ = fs::remove_file(&self.partial);
+        }
+    }
+}
+
+/// Fails if another process has locked `file`. A file system without locks is no reason to fail.
+fn lock(file: &File) -> io::Result<()> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another command is writing it")),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mode(file: &Path) -> u32 {
+        file.metadata().unwrap().mode() & 0o777
+    }
+
+    fn leave(file: &Path, mode: u32) {
+        fs::write(file, "old").unwrap();
+        fs::set_permissions(file, Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[test]
+    fn a_file_is_private_while_it_is_written_and_never_wider_than_the_one_before() {
+        for (before, after) in [(None, 0o600), (Some(0o644), 0o600), (Some(0o400), 0o400)] {
+            let dir = tempfile::tempdir().unwrap();
+            let place = dir.path().join("kv.backup");
+            leave(&dir.path().join("kv.backup.partial"), 0o666);
+            if let Some(mode) = before {
+                leave(&place, mode);
+            }
+            let replacement = Replacement::begin(&place).unwrap();
+            assert_eq!(mode(replacement.path()), 0o600);
+            replacement.finish().unwrap();
+            assert_eq!((mode(&place), fs::read(&place).unwrap()), (after, Vec::new()));
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
+    }
+
+    #[test]
+    fn two_commands_do_not_write_one_file_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = dir.path().join("kv.backup");
+        let first = Replacement::begin(&place).unwrap();
+        fs::write(first.path(), "first").unwrap();
+        assert!(Replacement::begin(&place).is_err());
+        first.finish().unwrap();
+        assert_eq!(fs::read_to_string(&place).unwrap(), "first");
+    }
+}
