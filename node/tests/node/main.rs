@@ -14,6 +14,8 @@ mod clusters;
 #[cfg(feature = "sled")]
 mod groups;
 mod http;
+#[cfg(feature = "sled")]
+mod offline;
 mod parts;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod proxies;

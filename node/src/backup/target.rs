@@ -1,0 +1,227 @@
+//! The directory into which a backup is restored.
+//!
+//! It may be a mount point, or lie in a parent that cannot be written, so it is never replaced. The store is built in its
+//! subdirectory `unfinished-restore`. Then the files are moved up, and the marker last. Until then the directory has files and
+//! no marker, and so no node starts on it. The names are noted before they move, so that the next restore removes only what an
+//! interrupted one has left.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use openraft_storage_sled::{OpenError, SledStore};
+
+use super::BackupError;
+use crate::any_types::AnyTypes;
+use crate::files::{create_dir, remove, sync_dir};
+
+const UNFINISHED: &str = "unfinished-restore";
+/// The file in [`UNFINISHED`] that lists what is moved up, one name in a line.
+const MOVED: &str = "moved";
+/// The file that makes a directory a store.
+const MARKER: &str = "openraft-store";
+
+/// A directory that is empty for a node, and that no other restore uses. All calls block.
+pub(super) struct Target {
+    dir: PathBuf,
+    /// The directories that were created for it, the outermost first.
+    created: Vec<PathBuf>,
+    _lock: File,
+}
+
+impl Target {
+    /// Creates `dir` if it is missing, and removes what an interrupted restore has left in it.
+    pub(super) fn prepare(dir: &Path) -> Result<Self, BackupError> {
+        let mut created = Vec::new();
+        match create_missing(dir, &mut created).map_err(failed(dir)).and_then(|()| claim(dir)) {
+            Ok(lock) => Ok(Self { dir: dir.to_owned(), created, _lock: lock }),
+            Err(error) => {
+                remove_created(&created);
+                Err(error)
+            }
+        }
+    }
+
+    /// Where the store is built.
+    pub(super) fn unfinished(&self) -> PathBuf {
+        self.dir.join(UNFINISHED)
+    }
+
+    /// Moves the store, which is complete and closed, into the directory.
+    pub(super) fn finish(&self) -> Result<(), BackupError> {
+        if self.dir.join(MARKER).exists() {
+            return Err(not_empty(&self.dir, MARKER));
+        }
+        let (dir, from) = (&self.dir, self.unfinished());
+        let moved = || {
+            for name in self.note_names()? {
+                fs::rename(from.join(&name), dir.join(&name))?;
+            }
+            sync_dir(dir)?;
+            fs::rename(from.join(MARKER), dir.join(MARKER))?;
+            sync_dir(dir)?;
+            remove(&from)
+        };
+        moved().map_err(failed(dir))
+    }
+
+    /// The files of the store besides its marker. Their list is durable when this returns.
+    fn note_names(&self) -> io::Result<Vec<String>> {
+        let from = self.unfinished();
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&from)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+        names.retain(|name| name != MARKER);
+        let mut list = File::create(from.join(MOVED))?;
+        list.write_all(names.join("\n").as_bytes())?;
+        list.sync_all()?;
+        sync_dir(&from)?;
+        Ok(names)
+    }
+
+    /// Removes what this restore has made, as far as the disk allows.
+    pub(super) fn abandon(&self) {
+        if let Err(error) = remove_unfinished(&self.dir) {
+            tracing::warn!(dir = %self.dir.display(), %error, "a failed restore has left files; the next one removes them");
+        }
+        remove_created(&self.created);
+    }
+}
+
+/// Creates `dir` and its missing parents, and adds each to `created`.
+fn create_missing(dir: &Path, created: &mut Vec<PathBuf>) -> io::Result<()> {
+    // Without a `/` or `/.` at its end.
+    let dir: PathBuf = dir.components().collect();
+    let missing: Vec<_> =
+        dir.ancestors().take_while(|path| *path != Path::new("") && !path.exists()).collect();
+    for path in missing.into_iter().rev() {
+        if !path.exists() {
+            create_dir(path, if path == dir { 0o700 } else { 0o777 })?;
+            created.push(path.to_owned());
+        }
+    }
+    Ok(())
+}
+
+fn remove_created(created: &[PathBuf]) {
+    for dir in created.iter().rev() {
+        // One that is not empty stays.
+        let _ = fs::remove_dir(dir);
+    }
+}
+
+/// Locks `dir` against other restores, makes sure that a node would begin empty in it, and from then on keeps nodes out.
+fn claim(dir: &Path) -> Result<File, BackupError> {
+    let lock = File::open(dir).map_err(failed(dir))?;
+    // A file system that cannot lock a directory is no reason to fail.
+    if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+        let reason = format!("another restore is writing to {}: wait for it", dir.display());
+        return Err(BackupError::Directory { reason });
+    }
+    if dir.join(MARKER).exists() {
+        return Err(not_empty(dir, MARKER));
+    }
+    remove_unfinished(dir).map_err(failed(dir))?;
+    // Without a marker, this only looks.
+    match SledStore::<AnyTypes>::open_existing(dir) {
+        Err(OpenError::Missing { .. }) => {}
+        Err(OpenError::Foreign { found, .. }) => return Err(not_empty(dir, &found)),
+        Err(error) => return Err(error.into()),
+        Ok(_) => return Err(not_empty(dir, MARKER)),
+    }
+    create_dir(&dir.join(UNFINISHED), 0o700).map_err(failed(dir))?;
+    Ok(lock)
+}
+
+/// Removes the store that is being built, and the files that were moved out of it. With the marker, these are a whole store,
+/// and stay.
+fn remove_unfinished(dir: &Path) -> io::Result<()> {
+    let unfinished = dir.join(UNFINISHED);
+    match fs::read_to_string(unfinished.join(MOVED)) {
+        Ok(names) if !dir.join(MARKER).exists() => {
+            for entry in fs::read_dir(dir)? {
+                let entry = entry?;
+                if names.lines().any(|name| entry.file_name() == name) {
+                    remove(&entry.path())?;
+                }
+            }
+            sync_dir(dir)?;
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    remove(&unfinished)
+}
+
+fn not_empty(dir: &Path, found: &str) -> BackupError {
+    let reason = format!(
+        "{} is not empty (found {found:?}): a restored node needs an empty or a new directory. Move the old files aside first",
+        dir.display()
+    );
+    BackupError::Directory { reason }
+}
+
+fn failed(dir: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    move |source| BackupError::Io { path: dir.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_storage_sled::SledOptions;
+
+    use super::*;
+
+    fn open(dir: &Path) -> Result<(), OpenError> {
+        SledStore::<AnyTypes>::open(dir, SledOptions::new(1, "shop")).map(drop)
+    }
+
+    fn names(dir: &Path) -> Vec<String> {
+        let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
+        let mut names: Vec<_> = fs::read_dir(dir).unwrap().map(name).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn no_node_starts_after_a_restore_that_was_interrupted_at_any_file_and_the_next_restore_goes_on() {
+        for beside in ["lost+found", "set-aside-1"] {
+            let root = tempfile::tempdir().unwrap();
+            let dir = root.path();
+            fs::create_dir(dir.join(beside)).unwrap();
+            for count in 0.. {
+                let target = Target::prepare(dir).unwrap();
+                assert_eq!(names(dir), [beside, UNFINISHED]);
+                assert!(open(dir).is_err(), "before the store is built");
+                open(&target.unfinished()).unwrap();
+                let listed = target.note_names().unwrap();
+                for name in listed.iter().take(count) {
+                    fs::rename(target.unfinished().join(name), dir.join(name)).unwrap();
+                }
+                assert!(open(dir).is_err(), "after {count} of {listed:?}");
+                if count >= listed.len() {
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_that_came_after_an_interrupted_restore_stays() {
+        let root = tempfile::tempdir().unwrap();
+        drop(Target::prepare(root.path()).unwrap());
+        fs::write(root.path().join("thesis"), "precious").unwrap();
+        assert!(Target::prepare(root.path()).is_err_and(|error| error.to_string().contains("thesis")));
+        assert_eq!(names(root.path()), ["thesis"]);
+    }
+
+    #[test]
+    fn two_restores_do_not_share_a_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let _first = Target::prepare(root.path()).unwrap();
+        assert!(
+            Target::prepare(root.path()).is_err_and(|error| error.to_string().contains("another restore"))
+        );
+        assert_eq!(names(root.path()), [UNFINISHED]);
+    }
+}
