@@ -1,14 +1,18 @@
 //! `doctor`: what directories of stopped nodes hold, and whether it is whole.
 
+pub(crate) mod text;
+
 use std::fmt::Write as _;
 
-use openraft_node::{Examination, GroupExamination, LogId};
+use openraft_node::{Examination, GroupExamination, LogFault};
 
+use self::text::{damage, entry, other_groups};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::progress::Progress;
+use crate::recover::for_a_shell;
 
-/// Reads the directories one after the other, and shows each at once.
+/// Reads the directories one after the other, and shows each at once. Changes nothing.
 ///
 /// # Errors
 /// If something is damaged, or a directory cannot be opened.
@@ -45,19 +49,50 @@ pub async fn doctor(options: DoctorOptions) -> Result<(), Failure> {
 }
 
 fn describe(found: &Examination) -> String {
-    let Examination { dir, id, cluster, store_id, groups, .. } = found;
+    let Examination { dir, id, cluster, store_id, .. } = found;
     let mut text = format!("{}: node {id} of the cluster {cluster:?}, store {store_id}\n", dir.display());
-    for group in groups {
-        text += &describe_group(group, groups.len() > 1);
+    text.extend(found.group(0).map(describe_group));
+    text += &other_groups(found);
+    if found.is_damaged() {
+        text += &damage(found);
+        text += &advice(found);
+    } else {
+        text += "  Every checksum is right.\n";
     }
     text + "\n"
 }
 
-fn describe_group(found: &GroupExamination, several: bool) -> String {
-    let entry = |id: Option<LogId<u64>>| {
-        id.map_or("none".to_owned(), |id| format!("{} (term {})", id.index, id.leader_id.term))
+/// What to do about a damaged directory. None of it destroys anything.
+fn advice(found: &Examination) -> String {
+    let (id, dir) = (found.id, for_a_shell(&found.dir.display().to_string()));
+    let has = |fault| found.groups.iter().any(|group| group.fault == Some(fault));
+    let way = if has(LogFault::Contradicted) {
+        "It may have writes that the other nodes have lost, so do not replace it. Stop\n\
+         them too, and give all directories to `recover`, which compares them."
+            .to_owned()
+    } else if found.is_only_voter() {
+        format!(
+            "No other node votes. This command shows what is left, and how to go on with it:\n  recover {dir}\n\
+             Or restore a backup into another directory."
+        )
+    } else if has(LogFault::LostVote) || has(LogFault::SetBack) {
+        format!(
+            "This node can take no part in its cluster any more. If the others serve,\n\
+             `member replace {id}` lets it join again, and moves its files aside. If they have\n\
+             lost their majority, see `recover`."
+        )
+    } else {
+        format!(
+            "Start the node: it gets damaged entries and snapshots from the others. If it\n\
+             cannot while they serve, `member replace {id}` lets it join again. If they have\n\
+             lost their majority, see `recover`."
+        )
     };
-    let mut text = if several { format!("group {}\n", found.group) } else { String::new() };
+    format!("Nothing was changed. Keep this directory.\n{way}\n")
+}
+
+fn describe_group(found: &GroupExamination) -> String {
+    let mut text = String::new();
     let vote = match found.voted_for {
         Some(node) => format!("for node {node} in term {}", found.term),
         None => "none".to_owned(),
@@ -74,12 +109,6 @@ fn describe_group(found: &GroupExamination, several: bool) -> String {
     for member in &found.members {
         let kind = if member.voter { "voter" } else { "learner" };
         let _ = writeln!(text, "  member {:<8} {} ({kind})", member.id, member.address);
-    }
-    if found.damage.is_empty() {
-        text += "  Every checksum is right.\n";
-    }
-    for damage in &found.damage {
-        let _ = writeln!(text, "  Damaged: {damage}");
     }
     text
 }

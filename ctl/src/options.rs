@@ -100,6 +100,12 @@ pub struct RecoverOptions {
     /// With --new-cluster: the new address of the node. By default, it keeps its address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, requires = "new_cluster")]
     pub(crate) address: Option<String>,
+    /// With --new-cluster: another directory that is left, from which damaged entries and snapshots are taken. It is only read.
+    #[arg(long, value_name = "DIR", requires = "new_cluster")]
+    pub(crate) fill_from: Vec<PathBuf>,
+    /// The program keeps its snapshots outside the store, so it is no damage if there are none.
+    #[arg(long)]
+    pub(crate) own_snapshots: bool,
 }
 
 /// The options of `groups`.
@@ -155,7 +161,7 @@ pub struct BackupOptions {
     /// Use the node's present state, which may be old. By default, the node first catches up with the leader.
     #[arg(long)]
     pub(crate) stale: bool,
-    /// The file to write.
+    /// The file to write, or - for standard output.
     pub(crate) file: PathBuf,
 }
 

@@ -1,14 +1,19 @@
 //! `recover`: what is left of a cluster that has permanently lost its majority, and a new cluster from it.
 
-use std::cmp::Reverse;
-use std::fmt::Write as _;
+mod advice;
 
-use openraft_node::{LogId, Survivor};
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::Path;
+
+use openraft_node::{Comparison, Recovery, RecoveryError, Survivor};
 use serde_json::json;
 
+use self::advice::{Command, advice};
+use crate::doctor::text::{damage, entry, list, other_groups};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
-use crate::output::{OutputOptions, say};
+use crate::output::say;
 use crate::progress::Progress;
 
 /// The page that leads an operator through it.
@@ -16,48 +21,69 @@ pub const PAGE: &str = "docs/recovery.md";
 
 /// Shows the directories, or makes a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
+    match (options.new_cluster, &options.dirs[..]) {
+        (false, _) => look(program, &options).await,
+        (true, [dir]) => make_new_cluster(dir, &options).await,
+        (true, _) => Err(Failure::Usage(
+            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it"
+                .to_owned(),
+        )),
+    }
+}
+
+async fn open(dir: &Path, options: &RecoverOptions) -> Result<Survivor, Failure> {
+    let _progress = Progress::begin(format_args!("reading {}", dir.display()));
+    let survivor = Survivor::open(dir).await.map_err(failure)?;
+    Ok(if options.own_snapshots { survivor.with_own_snapshots() } else { survivor })
+}
+
+fn failure(error: RecoveryError) -> Failure {
+    Failure::error(error.to_string())
+}
+
+/// Reads all directories before it says anything. If one cannot be opened, it advises nothing: that one may hold most.
+async fn look(program: &str, options: &RecoverOptions) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {
-        let _progress = Progress::begin(format_args!("reading {}", dir.display()));
-        survivors.push(Survivor::open(dir).await.map_err(|error| Failure::error(error.to_string()))?);
+        survivors.push(open(dir, options).await?);
     }
-    if options.new_cluster {
-        let [_] = survivors[..] else {
-            return Err(Failure::Usage(
-                "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it"
-                    .to_owned(),
-            ));
-        };
-        return make_new_cluster(survivors.remove(0), options.address.as_deref(), options.output).await;
-    }
-    let mut said = Vec::new();
-    let mut running = false;
-    let most = survivors
-        .iter()
-        .min_by_key(|survivor| Reverse(survivor.last_log_id))
-        .expect("clap wants at least one");
-    for survivor in &survivors {
+    let compared = Comparison::of(&survivors);
+    let (mut said, mut running) = (Vec::new(), false);
+    for (at, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
         let answering = survivor.answering().await;
         running |= !answering.is_empty();
-        let Survivor { dir, id, cluster, last_log_id, committed, snapshot, members, unfinished, .. } =
-            survivor;
+        let Survivor {
+            dir,
+            id,
+            cluster,
+            last_log_id,
+            committed,
+            snapshot,
+            members,
+            unfinished,
+            examination,
+            ..
+        } = survivor;
+        let holds_most =
+            compared.incomparable.is_none() && choice.obstacle.is_none() && choice.losses.is_empty();
+        let fill_from: Vec<_> = choice.fill_from.iter().map(|source| source.display().to_string()).collect();
         let found = json!({
             "dir": dir.display().to_string(), "id": id, "cluster": cluster, "last_log_id": last_log_id, "committed": committed,
             "snapshot": snapshot, "members": members, "unfinished": unfinished, "answering": answering,
-            "holds_most": survivor.last_log_id == most.last_log_id,
+            "holds_most": holds_most, "recommended": compared.best == Some(at), "cluster_id": examination.cluster_id,
+            "damage": examination.damage, "groups": examination.groups, "obstacle": choice.obstacle, "fill_from": fill_from,
+            "changes": choice.changes, "losses": choice.losses, "cautions": choice.cautions,
         });
         said.extend(options.output.form(&found, describe(survivor, &answering))?);
     }
     if !options.output.json {
-        said.extend(advice(program, most, survivors.len() > 1, running).into_bytes());
+        let command = Command { program, own_snapshots: options.own_snapshots };
+        said.extend(advice(&command, &survivors, &compared, running).into_bytes());
     }
     say(said)
 }
 
 fn describe(survivor: &Survivor, answering: &[String]) -> String {
-    let entry = |id: Option<LogId<u64>>| {
-        id.map_or("none".to_owned(), |id| format!("{} (term {})", id.index, id.leader_id.term))
-    };
     let Survivor { dir, id, cluster, .. } = survivor;
     let mut text = format!(
         "{}: node {id} of the cluster {cluster:?}\n  last entry      {}\n  committed       {}, or later\n  snapshot up to  {}\n",
@@ -71,6 +97,8 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
         let own = if member.id == *id { ", this node" } else { "" };
         let _ = writeln!(text, "  member {:<8} {} ({kind}{own})", member.id, member.address);
     }
+    text += &other_groups(&survivor.examination);
+    text += &damage(&survivor.examination);
     if survivor.unfinished {
         text += "  A recovery was begun here and not finished.\n";
     }
@@ -80,48 +108,49 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     text + "\n"
 }
 
-fn advice(program: &str, most: &Survivor, several: bool, running: bool) -> String {
-    let Survivor { dir, id, members, .. } = most;
-    let dir = for_a_shell(&dir.display().to_string());
-    let mut text = String::from("Nothing was changed.\n");
-    if several {
-        let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, take this one.");
+async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Failure> {
+    let (survivor, mut sources) = (open(dir, options).await?, Vec::new());
+    for source in &options.fill_from {
+        sources.push(open(source, options).await?);
     }
-    if !most.unfinished && members.iter().all(|member| !member.voter || member.id == *id) {
-        let _ = writeln!(text, "Node {id} is the only voter of its cluster: start it, it needs no recovery.");
-        return text;
+    let (id, groups) = (survivor.id, survivor.examination.groups.len());
+    let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
+    let announced = announce(dir, &recovery);
+    if options.output.json {
+        // Standard output has one object, when all is done. The terminal may be gone.
+        let _ = std::io::stderr().write_all(announced.as_bytes());
+    } else {
+        say(announced)?;
     }
-    text += "If a majority of the voters can still be started, start them: nothing is lost then.\n\
-             If not, a new cluster can be made from this directory. Writes that it did not\n\
-             receive are lost.\n";
-    if running {
-        text += "Stop the nodes that answer first.\n";
-    }
-    let _ = writeln!(
-        text,
-        "  1. Switch the other nodes off permanently, and delete their directories.\n  2. {program} recover {dir} --new-cluster\n\
-         {PAGE} explains each step."
+    let Recovery { address, last_log_id, changes, copy, .. } = &recovery;
+    let last = last_log_id.map_or(0, |last| last.index);
+    let copy = copy.as_ref().map(|copy| copy.display().to_string());
+    let result =
+        json!({ "node": id, "address": address, "last_log_index": last, "changes": changes, "copy": copy });
+    let of_groups = if groups > 1 { "It is the only member of its other groups too.\n" } else { "" };
+    let text = format!(
+        "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n{of_groups}\
+         Start it as before. Let each further node join it at {address}, with an empty\n\
+         directory. Move the old ones aside, and delete them only when the new cluster\n\
+         serves all your data.\n"
     );
-    text
+    let progress = Progress::begin(format_args!("making a new cluster from {}", dir.display()));
+    recovery.carry_out().await.map_err(failure)?;
+    drop(progress);
+    options.output.show(&result, text)
 }
 
-async fn make_new_cluster(
-    survivor: Survivor,
-    address: Option<&str>,
-    output: OutputOptions,
-) -> Result<(), Failure> {
-    let id = survivor.id;
-    let own = survivor.members.iter().find(|member| member.id == id).map(|member| member.address.clone());
-    let at = address.map(str::to_owned).or(own).unwrap_or_default();
-    let last = survivor.last_log_id.map_or(0, |last| last.index);
-    let progress = Progress::begin(format_args!("making a new cluster from {}", survivor.dir.display()));
-    survivor.found_new_cluster(address).await.map_err(|error| Failure::error(error.to_string()))?;
-    drop(progress);
-    let text = format!(
-        "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n\
-         Start it as before. Let each further node join it at {at}, with an empty\ndirectory.\n"
-    );
-    output.show(&json!({ "node": id, "address": at, "last_log_index": last }), text)
+/// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.
+fn announce(dir: &Path, Recovery { changes, copy, .. }: &Recovery) -> String {
+    let mut text = String::new();
+    if !changes.is_empty() {
+        let _ = write!(text, "{} cannot be taken as it is:\n{}", dir.display(), list("", changes));
+    }
+    if let Some(copy) = copy {
+        let _ = writeln!(text, "A copy of it is kept first, in {}.", copy.display());
+        text += "If you have a backup with a higher log index, restore that instead.\n";
+    }
+    text
 }
 
 /// `path` as one word of a command line.

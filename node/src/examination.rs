@@ -1,29 +1,29 @@
-//! `Examination`: everything that the directory of a stopped node holds, read once.
+//! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once.
 
+mod reading;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use openraft_adapters::{
-    EntryPayload, EntryRange, Identity, IdentityStore, LogState, RaftLogReader, Snapshot, StorageError,
-};
-use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
+use openraft_adapters::{GroupStore, Identity, IdentityStore, StorageError};
+use openraft_engine::LogId;
 use openraft_storage_sled::{OpenError, SledStore};
 use serde::Serialize;
 
-use crate::MemberStatus;
 use crate::any_types::AnyTypes;
-use crate::pipe::CHUNK_BYTES;
+use crate::{GROUP, MemberStatus};
 
-/// How many entries are read at once, and how many bytes of them.
-const READ_ENTRIES: u64 = 1 << 16;
-const READ_BYTES: u64 = 1 << 20;
-/// How many damaged parts of a group are described. The others are only counted.
-const DESCRIBED: usize = 20;
+pub(crate) use reading::{examine, has_ended};
+
+/// The store of a node that does not run.
+pub(crate) type Store = Arc<SledStore<AnyTypes>>;
 
 /// What the directory of a node holds. The node must not run.
 ///
-/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes nothing, except that
-/// a directory of release 0.1.0 gets the form of this release, as at a start. [`go_back`](crate::go_back) undoes this.
+/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes no byte, also in
+/// a directory of an earlier release, and works on a read-only disk.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), openraft_node::ExaminationError> {
@@ -49,6 +49,8 @@ pub struct Examination {
     pub cluster_id: Option<String>,
     /// Its groups. The group 0 belongs to the cluster as a whole.
     pub groups: Vec<GroupExamination>,
+    /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is behind its log.
+    pub damage: Vec<String>,
 }
 
 /// What a node has of one group.
@@ -85,6 +87,36 @@ pub struct GroupExamination {
     pub members: Vec<MemberStatus>,
     /// What cannot be read, or does not fit its checksum.
     pub damage: Vec<String>,
+    /// The random id of the group. Groups with the same number and different ids have nothing in common. `None` for the group
+    /// 0, which has the id of the cluster, and for a replica that was not admitted yet.
+    pub group_id: Option<String>,
+    /// The indexes of the entries that cannot be read, in ascending order.
+    pub damaged_entries: Vec<Range<u64>>,
+    /// Whether the replica has a snapshot that cannot be read.
+    pub snapshot_is_damaged: bool,
+    /// Why the replica takes no part in its group, if it does not.
+    pub fault: Option<LogFault>,
+    /// Whether the node has left the group, or the group has ended. The next start removes what is left of it.
+    pub has_ended: bool,
+    /// The first entry of each leader in the log.
+    #[serde(skip)]
+    pub(crate) leader_starts: Vec<LogId<u64>>,
+    /// Whether the state machine has the state up to `purged` in a place of its own.
+    #[serde(skip)]
+    pub(crate) has_own_snapshot: bool,
+}
+
+/// Why a replica takes no part in its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogFault {
+    /// A part of the log is lost, perhaps with the last vote.
+    LostVote,
+    /// The directory has lost writes that it had acknowledged, or is an older copy.
+    SetBack,
+    /// A leader had other entries in the place of committed ones. This directory may have the true ones.
+    Contradicted,
 }
 
 /// Why a directory was not examined.
@@ -106,168 +138,66 @@ impl Examination {
     /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other damage is a part of the
     /// result.
     pub async fn read(dir: impl AsRef<Path>) -> Result<Self, ExaminationError> {
-        let dir = dir.as_ref().to_owned();
-        let path = dir.clone();
-        let opened = tokio::task::spawn_blocking(move || SledStore::<AnyTypes>::open_existing(&path)).await;
-        let store =
-            opened.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))??;
+        let dir = dir.as_ref();
+        let store = open(dir, SledStore::open_read_only).await??;
+        Ok(Self::of(dir, &store).await?)
+    }
+
+    /// Reads everything in `store`, which was opened from `dir`.
+    pub(crate) async fn of(dir: &Path, store: &Store) -> Result<Self, StorageError> {
         let Identity { replica, cluster_name, cluster_id } = store.identity();
+        let mut damage = store.damage();
+        if damage.is_empty() && store.is_set_back() {
+            damage.push(reading::describe(LogFault::SetBack).to_owned());
+        }
+        let records = GroupStore::records(&**store).unwrap_or_else(|error| {
+            damage.push(error.to_string());
+            Default::default()
+        });
+        let mut numbers: BTreeSet<u64> = store.groups()?.into_iter().chain(store.snapshot_groups()).collect();
+        numbers.extend(records.iter().filter(|(_, record)| !has_ended(record)).map(|(group, _)| group));
+        // Its log may be gone altogether.
+        numbers.extend(store.is_set_back().then_some(GROUP));
         let mut groups = Vec::new();
-        for group in store.groups()? {
-            groups.push(examine(&store, group).await);
+        for group in numbers {
+            groups.push(examine(store, group, records.get(&group)).await);
         }
         Ok(Self {
-            dir,
+            dir: dir.to_owned(),
             id: replica.node_id,
             cluster: cluster_name,
             store_id: replica.store_id.to_string(),
             cluster_id: cluster_id.map(|id| id.to_string()),
             groups,
+            damage,
         })
     }
 
-    /// Whether anything is damaged.
+    /// Whether anything is damaged, missing, set back or contradicted.
     pub fn is_damaged(&self) -> bool {
-        self.groups.iter().any(|group| !group.damage.is_empty())
+        !self.damage.is_empty() || self.groups.iter().any(|group| !group.damage.is_empty())
+    }
+
+    /// What the directory has of the group with this number.
+    pub fn group(&self, group: u64) -> Option<&GroupExamination> {
+        let at = self.groups.binary_search_by_key(&group, |found| found.group).ok()?;
+        Some(&self.groups[at])
+    }
+
+    /// Whether this node is the only voter of its cluster and of each of its groups.
+    pub fn is_only_voter(&self) -> bool {
+        let members = self.groups.iter().filter(|group| !group.has_ended).flat_map(|group| &group.members);
+        let mut voters = members.filter(|member| member.voter).peekable();
+        voters.peek().is_some() && voters.all(|member| member.id == self.id)
     }
 }
 
-async fn examine(store: &Arc<SledStore<AnyTypes>>, group: u64) -> GroupExamination {
-    let mut found = GroupExamination { group, ..GroupExamination::default() };
-    if let Some(snapshot) = store.snapshots(group).current() {
-        found.take_snapshot(snapshot).await;
-    }
-    let log = store.log(group);
-    match log.log_state().await {
-        Ok(state) => {
-            found.take_state(&state);
-            found
-                .take_entries(&*log.reader(), state.purged.next_index()..state.last_log_id.next_index())
-                .await;
-        }
-        Err(error) => found.damage.push(error.to_string()),
-    }
-    match store.membership(group).await {
-        Ok(stated) => found.members = members(&stated.membership),
-        Err(error) => found.damage.push(error.to_string()),
-    }
-    if found.damage.len() > DESCRIBED {
-        let more = found.damage.len() - DESCRIBED;
-        found.damage.truncate(DESCRIBED);
-        found.damage.push(format!("and {more} more"));
-    }
-    found
-}
-
-/// The members as far as a membership describes them.
-pub(crate) fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
-    let members = membership.nodes().iter().map(|(id, member)| MemberStatus {
-        id: *id,
-        address: member.node.addr.clone(),
-        voter: membership.is_voter(id),
-        promote: member.promote,
-        store_id: Some(member.store_id.to_string()),
-        ..MemberStatus::default()
-    });
-    members.collect()
-}
-
-impl GroupExamination {
-    /// To be called after [`take_snapshot`](Self::take_snapshot).
-    fn take_state(&mut self, state: &LogState<AnyTypes>) {
-        let vote = state.vote.vote;
-        (self.term, self.voted_for) = (vote.term, (vote.term > 0).then_some(vote.node_id));
-        (self.purged, self.last_log_id) = (state.purged, state.last_log_id);
-        self.committed = state.committed;
-        if state.vote.is_lost() {
-            self.damage.push("the log has lost a part, perhaps with the last vote".to_owned());
-        }
-        if let Some(purged) = state.purged.filter(|purged| Some(*purged) > self.snapshot) {
-            let index = purged.index;
-            self.damage
-                .push(format!("the log begins after entry {index}, and no snapshot covers that entry"));
-        }
-    }
-
-    async fn take_snapshot(&mut self, Snapshot { meta, source }: Snapshot<AnyTypes>) {
-        (self.snapshot, self.snapshot_bytes) = (meta.last_log_id, source.len());
-        let mut offset = 0;
-        while offset < source.len() {
-            match source.read_at(offset, CHUNK_BYTES).await {
-                Ok(piece) if !piece.is_empty() => offset += piece.len() as u64,
-                Ok(_) => {
-                    self.damage.push(format!("the snapshot ends at byte {offset} of {}", source.len()));
-                    return;
-                }
-                Err(error) => {
-                    self.damage.push(error.to_string());
-                    offset += CHUNK_BYTES as u64;
-                }
-            }
-        }
-    }
-
-    async fn take_entries(
-        &mut self,
-        log: &dyn RaftLogReader<AnyTypes>,
-        std::ops::Range { start: mut next, end }: std::ops::Range<u64>,
-    ) {
-        let mut count = READ_ENTRIES;
-        while next < end {
-            match log.read(next..end.min(next + count), READ_BYTES).await {
-                Ok(entries) if entries.first_index() == Some(next) => {
-                    self.count(&entries);
-                    next = entries.end_index().unwrap_or(end);
-                    count = (2 * count).min(READ_ENTRIES);
-                }
-                // The error concerns one of these entries.
-                Err(_) if count > 1 => count /= 2,
-                failed => {
-                    let said =
-                        failed.map_or_else(|error| error.to_string(), |_| format!("entry {next} is missing"));
-                    // Entries of one record have one checksum.
-                    if self.damage.last() != Some(&said) {
-                        self.damage.push(said);
-                    }
-                    next += 1;
-                }
-            }
-        }
-    }
-
-    fn count(&mut self, entries: &EntryRange<AnyTypes>) {
-        for entry in entries.iter() {
-            let size = entry.size();
-            self.entries += 1;
-            self.writes += u64::from(matches!(entry.payload, EntryPayload::Normal(_)));
-            self.bytes += size;
-            if size > self.largest_bytes {
-                (self.largest_index, self.largest_bytes) = (Some(entry.log_id.index), size);
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft_engine::{SavedVote, Vote};
-
-    use super::*;
-
-    #[test]
-    fn a_lost_vote_and_a_lost_snapshot_are_damage() {
-        let purged = Some(LogId::new(1, 1, 30));
-        let whole =
-            LogState { vote: Vote::new(1, 1).into(), purged, last_log_id: purged, ..LogState::default() };
-        let damage = |state: &LogState<AnyTypes>, snapshot| {
-            let mut found = GroupExamination { snapshot, ..GroupExamination::default() };
-            found.take_state(state);
-            found.damage.join("\n")
-        };
-        assert_eq!(damage(&whole, purged), "");
-        assert!(damage(&whole, None).contains("no snapshot covers"));
-        assert!(damage(&whole, Some(LogId::new(1, 1, 29))).contains("after entry 30"));
-        let without_vote = LogState { vote: SavedVote::lost(Vote::new(1, 1)), ..whole };
-        assert!(damage(&without_vote, purged).contains("vote"));
-    }
+/// Opens `dir` with `how`, on a thread that may block.
+pub(crate) async fn open(
+    dir: &Path,
+    how: fn(&Path) -> Result<Store, OpenError>,
+) -> Result<Result<Store, OpenError>, StorageError> {
+    let path = dir.to_owned();
+    let opened = tokio::task::spawn_blocking(move || how(&path)).await;
+    opened.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))
 }

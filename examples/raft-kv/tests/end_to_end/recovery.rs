@@ -56,3 +56,48 @@ fn the_last_node_becomes_a_new_cluster_with_everything_that_it_holds() {
     });
     assert_eq!(cluster.export(2), pairs);
 }
+
+#[test]
+fn a_damaged_directory_is_named_and_filled_from_the_shorter_one() {
+    let (mut cluster, _) = Cluster::start(&[]);
+    let in_step = |cluster: &Cluster, ids: &[usize]| {
+        eventually("the nodes to hold all entries", || {
+            let last = ids.iter().map(|id| cluster.status(*id)?["last_log_index"].as_u64()).max()??;
+            ids.iter()
+                .all(|id| cluster.status(*id).is_some_and(|status| status["flushed_index"] == last))
+                .then_some(())
+        });
+    };
+    stdout_of(&cluster.client("put", &["early", "a value to damage"]));
+    in_step(&cluster, &[1, 2, 3]);
+    cluster.kill(2);
+    eventually("a write without node 2", || {
+        cluster.client("put", &["late", "only here"]).status.success().then_some(())
+    });
+    in_step(&cluster, &[1, 3]);
+    cluster.kill_at_once(&[1, 3]);
+    let (longer, shorter) = (cluster.data(3), cluster.data(2));
+    for path in fs::read_dir(longer.join("log")).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(9).position(|found| found == b"to damage") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let (longer, shorter) = (longer.to_str().unwrap(), shorter.to_str().unwrap());
+
+    let examined = run(&["doctor", longer]);
+    let said = String::from_utf8_lossy(&examined.stdout);
+    assert!(examined.status.code() == Some(1) && said.contains("Keep this directory"), "{examined:?}");
+    let alone = stdout_of(&run(&["recover", longer]));
+    assert!(alone.contains("Damaged: ") && alone.contains("the log is cut off"), "{alone}");
+    let both = stdout_of(&run(&["recover", shorter, longer]));
+    let advised = format!("recover {longer} --new-cluster --fill-from {shorter}\n");
+    assert!(both.contains(&advised) && both.contains("Move their directories aside"), "{both}");
+
+    let made = stdout_of(&run(&["recover", longer, "--new-cluster", "--fill-from", shorter]));
+    assert!(made.contains("is filled from") && made.contains("set-aside-before-recovery-1"), "{made}");
+    cluster.start_node(3);
+    eventually("node 3 to lead", || (cluster.status(3)?["role"] == "leader").then_some(()));
+    assert_eq!(cluster.export(3), "early\ta value to damage\nlate\tonly here\n");
+}

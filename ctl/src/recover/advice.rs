@@ -1,0 +1,134 @@
+//! What `recover` advises when it only looks.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use openraft_node::{Choice, Comparison, Survivor};
+
+use super::{PAGE, for_a_shell};
+use crate::doctor::text::{groups, list};
+
+/// `command` is how the operator calls `recover`. `running` is whether a member of the old cluster answers.
+pub(super) fn advice(
+    command: &Command<'_>,
+    survivors: &[Survivor],
+    compared: &Comparison,
+    running: bool,
+) -> String {
+    let mut text = String::from("Nothing was changed.\n");
+    if let Some(reason) = &compared.incomparable {
+        let _ = writeln!(text, "No directory is recommended: {reason}.");
+        return text;
+    }
+    if survivors.len() > 1 && compared.groups.len() > 1 {
+        text += &who_holds_most(compared);
+    }
+    let Some(best) = compared.best else { return text + &without_best(command, &compared.choices, running) };
+    let (survivor, choice) = (&survivors[best], &compared.choices[best]);
+    let dir = word(&choice.dir);
+    if survivors.len() > 1 {
+        let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, take this one.");
+    }
+    if survivor.needs_no_recovery() {
+        let _ = writeln!(
+            text,
+            "Node {} is the only voter of its cluster: start it, it needs no recovery.",
+            survivor.id
+        );
+        return text;
+    }
+    if !choice.changes.is_empty() || !choice.cautions.is_empty() {
+        let _ = write!(text, "In a recovery of {dir}:\n{}", consequences(choice));
+    }
+    if survivor.examination.is_damaged() {
+        text += "Because of the damage, a backup may hold more: compare its log index.\n";
+    }
+    if compared.groups.len() > 1 {
+        text += "Groups that are not named here were only on other nodes. A recovery loses them.\n";
+    }
+    if survivor.examination.is_only_voter() {
+        let _ = writeln!(text, "No other node votes. To go on with what is left:\n  {}", command.of(choice));
+        return text + PAGE + " explains it.\n";
+    }
+    text + &steps(&command.of(choice), running)
+}
+
+/// How the operator calls `recover`.
+pub(super) struct Command<'a> {
+    pub(super) program: &'a str,
+    pub(super) own_snapshots: bool,
+}
+
+impl Command<'_> {
+    /// The command line that recovers `choice`.
+    fn of(&self, choice: &Choice) -> String {
+        self.on(&word(&choice.dir)) + &fill_from(choice)
+    }
+
+    fn on(&self, dir: &str) -> String {
+        let own = if self.own_snapshots { " --own-snapshots" } else { "" };
+        format!("{} recover {dir} --new-cluster{own}", self.program)
+    }
+}
+
+fn fill_from(choice: &Choice) -> String {
+    choice.fill_from.iter().map(|source| format!(" --fill-from {}", word(source))).collect()
+}
+
+fn word(dir: &Path) -> String {
+    for_a_shell(&dir.display().to_string())
+}
+
+/// A line for all groups of which the same directories hold most.
+fn who_holds_most(compared: &Comparison) -> String {
+    let mut by_holders = BTreeMap::<&[PathBuf], Vec<u64>>::new();
+    for group in &compared.groups {
+        by_holders.entry(&group.holds_most).or_default().push(group.group);
+    }
+    let mut lines: Vec<_> = by_holders.into_iter().collect();
+    lines.sort_by_key(|(_, numbers)| numbers[0]);
+    let line = |(holders, numbers): (&[PathBuf], Vec<u64>)| {
+        let holders: Vec<_> = holders.iter().map(|dir| word(dir)).collect();
+        let holders = if holders.is_empty() { "no directory has all".to_owned() } else { holders.join(", ") };
+        format!("  {}: {holders}\n", groups(&numbers))
+    };
+    format!("Who holds most:\n{}", lines.into_iter().map(line).collect::<String>())
+}
+
+fn without_best(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
+    let possible = choices.iter().any(|choice| choice.obstacle.is_none());
+    let mut text = String::new();
+    if possible {
+        text += "No directory is recommended: each lacks something that another has.\n";
+    }
+    for choice in choices {
+        let dir = word(&choice.dir);
+        let _ = match &choice.obstacle {
+            Some(obstacle) => writeln!(text, "{dir} cannot be recovered: {obstacle}."),
+            None => write!(text, "In a recovery of {dir}{}:\n{}", fill_from(choice), consequences(choice)),
+        };
+    }
+    if !possible {
+        return text + "Keep what is left. Give the directories of other nodes too, or restore a backup.\n";
+    }
+    text + &steps(&command.on("DIR"), running)
+}
+
+fn consequences(choice: &Choice) -> String {
+    list("", &choice.changes) + &list("lost: ", &choice.losses) + &list("", &choice.cautions)
+}
+
+fn steps(command: &str, running: bool) -> String {
+    let stop = if running { "Stop the nodes that answer first.\n" } else { "" };
+    format!(
+        "If a majority of the voters can still be started, start them: nothing is lost then.\n\
+         If not, a new cluster can be made from one directory. Writes that it did not\n\
+         receive are lost.\n\
+         {stop}  1. Switch the other nodes off, so that they do not start again.\n  \
+         2. {command}\n  \
+         3. Move their directories aside. Delete them only when the new cluster serves\n     \
+         all your data.\n\
+         {PAGE} explains each step.\n"
+    )
+}

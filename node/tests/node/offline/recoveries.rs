@@ -1,0 +1,187 @@
+//! Looking at a directory changes nothing, and a recovery leaves one that starts, whatever was damaged.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use openraft_node::{Consistency, Examination, RecoveryError, Survivor};
+
+use super::{alone, contents, soon};
+use crate::shared::end;
+
+fn word(number: usize) -> String {
+    format!("word {number:02} {}", "x".repeat(1000))
+}
+
+/// The directory of an only voter with 20 words. With `snapshot`, the first 10 are in a snapshot and purged.
+async fn written(dir: &Path, snapshot: bool) {
+    let node = alone(dir).await;
+    for number in 0..20 {
+        if snapshot && number == 10 {
+            drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
+            soon(async { while !node.raft().trigger().purge().await.unwrap() {} }).await;
+        }
+        node.write(word(number)).await.unwrap();
+    }
+    end([node]).await;
+}
+
+/// Starts the node, and returns how many words it has. They must be the first ones, and it must take another.
+async fn words_served(dir: &Path) -> usize {
+    let node = alone(dir).await;
+    let count = soon(node.write("another".to_owned())).await.unwrap() - 1;
+    for number in 0..count {
+        assert_eq!(node.read(number, Consistency::Linearizable).await.unwrap(), Some(word(number)));
+    }
+    end([node]).await;
+    count
+}
+
+/// Changes the file below `dir` that has `text`. `change` gets its content, and the place of the text.
+fn damage(dir: &Path, text: &str, change: impl FnOnce(&mut Vec<u8>, usize)) {
+    let place = |bytes: &[u8]| bytes.windows(text.len()).position(|found| found == text.as_bytes());
+    let mut files = contents(dir).into_iter();
+    let (at, path, mut bytes) = files.find_map(|(path, bytes)| Some((place(&bytes)?, path, bytes))).unwrap();
+    change(&mut bytes, at);
+    fs::write(path, bytes).unwrap();
+}
+
+fn flip(dir: &Path, text: &str) {
+    damage(dir, text, |bytes, at| bytes[at] ^= 1);
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for (path, bytes) in contents(from) {
+        let copy = to.join(path.strip_prefix(from).unwrap());
+        if path.is_dir() { fs::create_dir(copy) } else { fs::write(copy, bytes) }.unwrap();
+    }
+}
+
+/// Recovers `dir`. Returns what it has said of its changes, and where it has kept a copy.
+async fn recover(dir: &Path, sources: &[&Path]) -> (String, PathBuf) {
+    let mut opened = Vec::new();
+    for source in sources {
+        opened.push(Survivor::open(source).await.unwrap());
+    }
+    let before = contents(dir);
+    let recovery = Survivor::open(dir).await.unwrap().prepare(None, opened).await.unwrap();
+    assert!(contents(dir) == before, "nothing is changed before it is said");
+    let (said, kept) = (recovery.changes.join("\n"), recovery.copy.clone().unwrap());
+    recovery.carry_out().await.unwrap();
+    for (path, bytes) in before.iter().filter(|(path, _)| path.is_file()) {
+        assert!(fs::read(kept.join(path.strip_prefix(dir).unwrap())).unwrap() == *bytes, "{path:?}");
+    }
+    let found = Examination::read(dir).await.unwrap();
+    assert!(!found.is_damaged(), "{found:?}");
+    (said, kept)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn looking_changes_no_byte_of_a_directory_of_the_first_release() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("data");
+    let golden =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/raft-kv/tests/golden/data-0.1.0/node");
+    copy(&golden, &dir);
+    let before = contents(&dir);
+    let found = Examination::read(&dir).await.unwrap();
+    assert!(!found.is_damaged() && found.groups[0].writes > 0, "{found:?}");
+    assert_eq!(Survivor::open(&dir).await.unwrap().examination, found);
+    assert!(contents(&dir) == before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_goes_on_with_the_entries_before_a_damaged_one() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    written(dir, false).await;
+    let sound = Survivor::open(dir).await.unwrap().found_new_cluster(None).await;
+    assert!(matches!(sound, Err(RecoveryError::OnlyVoter { .. })), "{sound:?}");
+    flip(dir, "word 07");
+    let unasked = Survivor::open(dir).await.unwrap().found_new_cluster(None).await;
+    assert!(matches!(unasked, Err(RecoveryError::Damaged { .. })), "{unasked:?}");
+
+    // Only root can give files away. For any other user, they stay that user's.
+    for path in contents(dir).into_keys().chain([dir.to_owned()]) {
+        let _ = lchown(path, Some(61234), Some(61234));
+    }
+    let (said, kept) = recover(dir, &[]).await;
+    assert!(said.contains("cut off"), "{said}");
+    for path in contents(dir).keys() {
+        assert_eq!(path.metadata().unwrap().uid(), dir.metadata().unwrap().uid(), "{path:?}");
+    }
+    assert_eq!(Examination::read(&kept).await.unwrap().groups[0].writes, 19);
+    assert_eq!(words_served(dir).await, 7);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_goes_on_with_a_log_that_became_shorter() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    written(dir, false).await;
+    damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
+    assert!(Examination::read(dir).await.unwrap().is_damaged());
+    let (said, _) = recover(dir, &[]).await;
+    assert!(said.contains("the end of the log is lost"), "{said}");
+    assert!((8..=12).contains(&words_served(dir).await));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_snapshot_and_a_damaged_entry_are_taken_from_another_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, source, foreign] = ["damaged", "source", "foreign"].map(|name| root.path().join(name));
+    written(&dir, true).await;
+    written(&foreign, true).await;
+    copy(&dir, &source);
+    flip(&dir.join("snapshots"), "word 03");
+    flip(&dir.join("log"), "word 15");
+    let refused = Survivor::open(&dir).await.unwrap().prepare(None, Vec::new()).await.err();
+    assert!(
+        refused.as_ref().is_some_and(|error| error.to_string().contains("restore a backup")),
+        "{refused:?}"
+    );
+    let other = vec![Survivor::open(&foreign).await.unwrap()];
+    let refused = Survivor::open(&dir).await.unwrap().prepare(None, other).await.err();
+    assert!(matches!(refused, Some(RecoveryError::OtherCluster { .. })), "{refused:?}");
+
+    let before = contents(&source);
+    recover(&dir, &[&source]).await;
+    assert!(contents(&source) == before);
+    assert_eq!(words_served(&dir).await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_in_one_group_costs_no_other_group_anything() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    let node = alone(dir).await;
+    for number in [7, 8, 9] {
+        let group = node.groups().lead(number).await.unwrap();
+        for place in ["first", "second"] {
+            soon(group.write(format!("{place} of {number}"))).await.unwrap();
+        }
+        if number == 9 {
+            assert!(group.raft().trigger().snapshot().await.unwrap());
+            soon(async { while !group.raft().trigger().purge().await.unwrap() {} }).await;
+        }
+    }
+    node.write(word(0)).await.unwrap();
+    end([node]).await;
+    flip(&dir.join("log"), "second of 8");
+    flip(&dir.join("snapshots"), "first of 9");
+
+    let (said, _) = recover(dir, &[]).await;
+    assert!(
+        said.contains("group 8: the log is cut off") && said.contains("group 9: it is given up"),
+        "{said}"
+    );
+    let node = alone(dir).await;
+    assert!(node.groups().get(9).is_none());
+    for (number, words) in [(7, 2), (8, 1), (9, 0)] {
+        let group = soon(node.groups().lead(number)).await.unwrap();
+        assert_eq!(soon(group.write("another".to_owned())).await.unwrap(), words + 1, "group {number}");
+    }
+    end([node]).await;
+    assert_eq!(words_served(dir).await, 1);
+}
