@@ -1,6 +1,7 @@
 //! Backups, and what is done with the directories of nodes that do not run.
 
 mod backups;
+mod recoveries;
 
 use std::collections::BTreeMap;
 use std::fs;
