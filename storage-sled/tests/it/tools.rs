@@ -17,6 +17,9 @@ async fn a_reader_finds_everything_in_every_format_and_changes_nothing() {
         let expected = content(dir.path()).await;
         in_format(dir.path(), number).await;
         fs::write(dir.path().join("snap.FFFFFFFFFFFFFFF0.generating"), "half").unwrap();
+        if number >= 6 {
+            fs::write(dir.path().join("snapshots/2-9.part"), "half").unwrap();
+        }
         let before = files(dir.path());
         let [store, second] = [(); 2].map(|()| SledStore::<T>::open_read_only(dir.path()).unwrap());
         assert_eq!((content_of(&store).await, store.format()), (expected.clone(), number));
