@@ -14,6 +14,7 @@ use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::status::{answering, is_of_an_earlier_release, node_status, one_cluster};
+use crate::table::Found;
 use crate::wire::MEMBERS_PATH;
 
 pub(crate) const ABOUT: &str = "Let a node come back with a new store";
@@ -51,12 +52,17 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     let client = cluster.client()?;
     let found = answering(&client).await;
     one_cluster(&found)?;
-    let answering: Vec<(&String, &NodeStatus)> =
-        found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?))).collect();
-    let node = answering.iter().map(|(_, status)| *status).find(|status| status.id == id);
-    let others = client.of(other_members(id, &answering)).ok_or_else(|| {
+    let node = found.iter().find_map(|(_, status)| status.as_ref().ok().filter(|status| status.id == id));
+    let mut others = other_nodes(id, &found);
+    if others.is_empty()
+        && let Some(members) = node
+            .and_then(|node| client.of(node.members.iter().map(|member| member.address.clone()).collect()))
+    {
+        others = other_nodes(id, &answering(&members).await);
+    }
+    let others = client.of(others).ok_or_else(|| {
         Failure::error(format!(
-            "no member other than node {id} answers among the endpoints. If there is none, keep its directory, and see `recover`"
+            "no member other than node {id} answers. If there is none, keep its directory, and see `recover`"
         ))
     })?;
 
@@ -78,16 +84,12 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     output.show(&shown, describe(id, &shown))
 }
 
-/// Whom to ask: the endpoints other than the node `id`, or else the members that it names. Nodes of this release come first.
-fn other_members(id: u64, answering: &[(&String, &NodeStatus)]) -> Vec<String> {
-    let mut others: Vec<_> = answering.iter().filter(|(_, status)| status.id != id).collect();
+/// The endpoints at which a node other than `id` has answered. Nodes of this release come first.
+fn other_nodes(id: u64, found: &[Found]) -> Vec<String> {
+    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
+    let mut others: Vec<_> = answered.filter(|(_, status)| status.id != id).collect();
     others.sort_by_key(|(_, status)| is_of_an_earlier_release(status));
-    let mut endpoints: Vec<String> = others.iter().map(|(endpoint, _)| (*endpoint).clone()).collect();
-    if endpoints.is_empty() {
-        let members = answering.iter().flat_map(|(_, status)| &status.members);
-        endpoints = members.filter(|member| member.id != id).map(|member| member.address.clone()).collect();
-    }
-    endpoints
+    others.into_iter().map(|(endpoint, _)| endpoint.clone()).collect()
 }
 
 /// Waits until a leader has the node `id` as a member that answers.

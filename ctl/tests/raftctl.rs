@@ -138,6 +138,8 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     };
     seven.raft().metrics().wait_for(votes).await.unwrap();
     done(&two, &["health", "--cluster"]).await;
+    let said = done(nodes[2].address(), &["member", "replace", "3"]).await;
+    assert!(said.contains("stays as it is"), "the node itself names the members to ask: {said}");
 
     nodes.pop().unwrap().shutdown().await.unwrap();
     nodes[0].write(1).await.unwrap();
