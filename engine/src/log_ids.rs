@@ -56,12 +56,18 @@ impl<NID: NodeId> LogIds<NID> {
         self.get(log_id.index) == Some(*log_id)
     }
 
+    /// Whether `log_id` can be an entry before the last purged one: leader ids do not decrease along a log.
+    pub(crate) fn may_have_purged(&self, log_id: &LogId<NID>) -> bool {
+        self.purged.is_some_and(|purged| log_id.index < purged.index && log_id.leader_id <= purged.leader_id)
+    }
+
     /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a gap.
-    /// Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3). Only the last
-    /// purged one is compared, because its log id is still known.
+    /// Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3). Only the log id
+    /// of the last purged one is still known, so the others count if they [can come before it](Self::may_have_purged).
     pub(crate) fn matching(&self, first: LogId<NID>, count: u64) -> u64 {
         let end = first.index.saturating_add(count);
-        let mut index = first.index.max(self.purged.index().unwrap_or(0)).min(end);
+        let skipped = self.purged.index().filter(|_| self.may_have_purged(&first));
+        let mut index = skipped.unwrap_or(first.index).min(end);
         while index < end && self.holds(&LogId { leader_id: first.leader_id, index }) {
             // The next entries of the same leader match too. Continue where the next leader's entries begin.
             let next = self.starts.partition_point(|start| start.index <= index);
@@ -217,7 +223,8 @@ mod tests {
                 prop_assert_eq!(&log, &plain);
                 for (term, first) in (0..4).flat_map(|term| (0..32).map(move |first| (term, first))) {
                     let run = (first..first + 5).map(|i| id(term, i));
-                    let stood = |i: &LogId<u64>| Some(i.index) < log.purged().index() || log.holds(i);
+                    let purged = |i: &LogId<u64>| log.purged().is_some_and(|last| i.index < last.index && *i < last);
+                    let stood = |i: &LogId<u64>| purged(i) || log.holds(i);
                     prop_assert_eq!(log.matching(id(term, first), 5), run.take_while(stood).count() as u64);
                 }
                 for i in 0..32usize {

@@ -239,8 +239,9 @@ pub enum StartError<C: RaftTypeConfig> {
     },
     /// The state does not come from this log: it is of another cluster, or of another history.
     #[error(
-        "the state machine has applied the entry {applied}, but the log has {logged} in its place: this state does not belong \
-         to this log; put the node's own state back, or move this one aside"
+        "the state machine has applied the entry {}, but the log has {} in its place: this state does not belong \
+         to this log; put the node's own state back, or move this one aside",
+        .applied, .logged
     )]
     ForeignState {
         /// The last entry applied.

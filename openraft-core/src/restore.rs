@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft_adapters::{
     Env, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf,
-    StoredMembershipOf,
+    StorageError, StoredMembershipOf,
 };
 use openraft_engine::{LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
@@ -51,8 +51,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// Installs the snapshot of another member.
     ///
     /// # Errors
-    /// `cause`, if this node knows no other member, if none of them supports this, or if they have contradicted its committed
-    /// entries: their state may be the wrong one. With [`Ask::Once`], also
+    /// `cause`, if this node knows no other member, or if none of them supports this. An error too if they have contradicted its
+    /// committed entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
     pub(crate) async fn take_over(
         &self,
@@ -62,7 +62,12 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     ) -> Result<(), StartError<C>> {
         let found = log.log_state().await?;
         if found.vote.is_contradicted() {
-            return Err(cause);
+            return Err(StorageError::message(
+                "restoring the state",
+                "the snapshot is damaged or missing, and that of another member is not taken, because a leader has contradicted \
+                 committed entries of this log. Keep this directory: it may have the only copy of acknowledged writes",
+            )
+            .into());
         }
         if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
             waiting.send_replace(cause.to_string());

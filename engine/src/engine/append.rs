@@ -74,9 +74,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && !self.matches(&prev)
         {
             if prev.index < self.state.committed.next_index() {
-                // Every leader has all committed entries (paper, 5.4.3). So this node's log is from another history.
-                self.disagree_at(now, prev.index);
-                return self.refuse_append(token, position, AppendResult::Refused);
+                return self.refuse_contradiction(now, token, &header, prev.index);
             }
             let hint = self.state.log.conflict_hint(prev);
             return self.respond_when_durable(
@@ -86,9 +84,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             );
         }
         let matched = entries.clone().last().map(|last| last.last_log_id()).or(header.prev_log_id);
-        if !self.take_entries(entries) {
-            self.disagree_at(now, header.prev_log_id.next_index());
-            return self.refuse_append(token, position, AppendResult::Refused);
+        if let Err(index) = self.take_entries(entries) {
+            return self.refuse_contradiction(now, token, &header, index);
         }
         self.settle_election_deadline(now);
         if let Some(matched) = matched {
@@ -99,6 +96,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let durable = matched.next_index() <= self.state.lane.durable();
         let io = if durable { self.state.vote_io } else { self.state.lane.submitted() };
         self.respond_when_durable(io, token, WaitingKind::Append { position, matched, promised });
+    }
+
+    /// Refuses an append whose leader has another entry at `index` than the one that is committed here. If the leader has
+    /// committed its entry too, the two logs are of different histories. Otherwise the leader may only be outdated: a
+    /// snapshot that this node has fetched may have been committed under a vote that this node has not seen (paper, figure 8).
+    fn refuse_contradiction(&mut self, now: Timestamp, token: u64, header: &AppendHeader<NID>, index: u64) {
+        if index < header.committed.next_index() {
+            self.disagree_at(now, index);
+        }
+        self.refuse_append(token, header.position, AppendResult::Refused);
     }
 
     /// The driver has no memory for the entries of an append. The message still counts as one from the leader. Answers
@@ -138,8 +145,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             return false;
         }
-        // A snapshot that this node has fetched may come from a later leader than its vote knows. The uncommitted entries of
-        // an earlier leader may then differ from committed ones, although nothing is wrong.
+        // A snapshot that this node has fetched may show a later leader than its vote knows.
         if self.state.committed.is_some_and(|committed| vote.term < committed.leader_id.term) {
             return false;
         }
@@ -170,21 +176,24 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn matches(&self, log_id: &LogId<NID>) -> bool {
         // Purged entries were committed, so every leader has them (paper, 5.4.3). The log id of the last purged one is
         // still compared, so that nothing is appended after a different entry.
-        Some(log_id.index) < self.state.log.purged().index() || self.state.log.holds(log_id)
+        self.state.log.may_have_purged(log_id) || self.state.log.holds(log_id)
     }
 
-    /// Skips the entries that the log has, truncates conflicting ones, and appends the rest. Returns `false`, and
-    /// changes nothing, if they contradict a committed entry.
-    fn take_entries<E: RaftEntry<NID, N>>(&mut self, entries: impl Iterator<Item = E> + Clone) -> bool {
+    /// Skips the entries that the log has, truncates conflicting ones, and appends the rest. If they contradict a
+    /// committed entry, changes nothing and returns its index.
+    fn take_entries<E: RaftEntry<NID, N>>(
+        &mut self,
+        entries: impl Iterator<Item = E> + Clone,
+    ) -> Result<(), u64> {
         let held = |run: &E| self.state.log.matching(run.log_id(), run.count());
         let whole = entries.clone().take_while(|run| held(run) == run.count()).count();
         let mut new = entries.skip(whole);
-        let Some(first) = new.next() else { return true };
+        let Some(first) = new.next() else { return Ok(()) };
         let mut skipped = held(&first);
         let since = first.log_id().index + skipped;
         if since < self.state.log.last().next_index() {
             if since < self.state.committed.next_index() {
-                return false;
+                return Err(since);
             }
             self.truncate(since);
         }
@@ -205,7 +214,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.sizes.append(count, bytes);
         let io = self.state.lane.submit(last.index + 1);
         self.push(Command::AppendInputEntries { io, first: since, last });
-        true
+        Ok(())
     }
 
     /// Drops the log from `since` on, and with it the memberships stated there.

@@ -200,6 +200,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.installing.is_some() {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
+        if self.is_of_another_history(&last) {
+            // Otherwise a later snapshot of this leader, which reaches further, would replace the log and the state.
+            self.disagree_at(now, last.index.min(self.state.committed.next_index() - 1));
+        }
         if self.contradicts_commit(&header.meta) {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
@@ -245,17 +249,27 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// 5.4.3). So such a snapshot is damaged, from another cluster, or sent by a peer that lies.
     fn contradicts_commit(&self, meta: &SnapshotMeta<NID, N>) -> bool {
         let (Some(last), Some(committed)) = (meta.last_log_id, self.state.committed) else { return false };
+        if self.is_of_another_history(&last) {
+            return true;
+        }
         if last.index <= committed.index {
-            return self.state.log.get(last.index).is_some_and(|held| held != last);
+            return false;
         }
         // The snapshot covers all that is committed here. So its membership must be the last committed one that is
         // known here, or a later one.
         let known = self.state.memberships.iter().rfind(|stored| stored.log_id <= Some(committed));
         let stated = &meta.membership;
-        let older_membership = known.is_some_and(|known| {
+        known.is_some_and(|known| {
             known.log_id > stated.log_id || (known.log_id == stated.log_id && known != stated)
-        });
-        !precedes(&committed, &last) || older_membership
+        })
+    }
+
+    /// Whether no log can have both the committed entry `last` and what is committed here.
+    fn is_of_another_history(&self, last: &LogId<NID>) -> bool {
+        self.state.committed.is_some_and(|committed| match last.index <= committed.index {
+            true => !self.matches(last),
+            false => !precedes(&committed, last),
+        })
     }
 
     /// The driver reports the end of an installation. `true`: the snapshot is durable, is the current one, and the

@@ -49,16 +49,46 @@ fn a_node_that_lacks_committed_entries_which_it_had_acknowledged_takes_no_part()
     }
 }
 
+/// A node that knows its three entries to be committed, and has purged them or not.
+fn with_committed_entries(purged: bool) -> Bench {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+    node.heartbeat(12, Some(at(2, 3)));
+    node.apply();
+    if purged {
+        node.engine.trigger_snapshot();
+        node.engine.handle_snapshot_built(node.now, node.engine.applied());
+        node.engine.trigger_purge(node.now);
+        assert_eq!(node.engine.purged(), Some(at(2, 3)));
+    }
+    node.run();
+    node.flush_all();
+    node
+}
+
+#[test]
+fn other_entries_that_the_leader_has_not_committed_are_refused_and_mark_nobody() {
+    for purged in [false, true] {
+        let mut node = with_committed_entries(purged);
+        let behind = node.append(12, Some(at(3, 2)), &[], Some(at(2, 1)));
+        let with = node.append(12, Some(at(2, 1)), &entries(2, &[3]), Some(at(2, 1)));
+        for token in [behind, with] {
+            assert_eq!(node.append_answer(token), Some(AppendResult::Refused), "purged: {purged}");
+        }
+        assert_eq!(node.engine.misfit(), None);
+    }
+}
+
 #[test]
 fn a_node_whose_committed_entries_are_others_than_the_leaders_takes_no_part() {
-    for lacks_prev in [false, true] {
-        let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
-        node.heartbeat(12, Some(at(2, 3)));
-        match lacks_prev {
-            true => node.append(12, Some(at(3, 2)), &[], None),
-            false => node.append(12, Some(origin()), &entries(1, &[3]), None),
+    for (message, purged) in (0..3).flat_map(|message| [(message, false), (message, true)]) {
+        let mut node = with_committed_entries(purged);
+        let membership = node.engine.membership().clone();
+        match message {
+            0 => node.append(12, Some(at(3, 2)), &[], Some(at(3, 2))),
+            1 => node.append(12, Some(origin()), &entries(1, &[3]), Some(at(3, 1))),
+            _ => node.snapshot(12, at(3, 2), membership),
         };
-        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted));
+        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted), "message {message}, purged: {purged}");
         let mut restarted = restarted(&node);
         assert_eq!(restarted.engine.misfit(), Some(Misfit::Contradicted));
         takes_no_part(&mut node);

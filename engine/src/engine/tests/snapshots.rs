@@ -164,22 +164,22 @@ fn appends_below_the_purge_are_matched_without_being_written() {
 
 #[test]
 fn a_snapshot_of_another_history_than_what_is_committed_is_refused() {
-    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
-    node.heartbeat(12, Some(at(2, 3)));
-    node.flush_all();
     let stories = [
         ("the same index of another term", at(1, 2), stated_at(at(1, 1), &[1, 2, 3])),
         ("further on, but under an earlier leader", at(1, 9), stated_at(at(1, 1), &[1, 2, 3])),
     ];
     for (what, last, membership) in stories {
-        let token = node.snapshot(12, last, membership);
+        let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+        node.heartbeat(12, Some(at(2, 3)));
+        let token = node.snapshot(12, last, membership.clone());
+        let later = node.snapshot(12, at(12, 20), membership);
         node.flush_all();
-        assert_eq!(node.snapshot_answer(token), Some(AppendResult::Refused), "{what}");
+        for token in [token, later] {
+            assert_eq!(node.snapshot_answer(token), Some(AppendResult::Refused), "{what}");
+        }
+        assert!(!node.orders.iter().any(|c| matches!(c, Command::InstallSnapshot { .. })));
+        assert_eq!(node.engine.misfit(), Some(crate::Misfit::Contradicted), "{what}");
     }
-    assert!(!node.orders.iter().any(|c| matches!(c, Command::InstallSnapshot { .. })));
-    let token = node.append(12, Some(at(2, 3)), &entries(4, &[12]), None);
-    node.flush_all();
-    assert_eq!(node.append_answer(token), Some(AppendResult::Matched(Some(at(12, 4)))), "and it goes on");
 }
 
 fn stated_at(log_id: LogId<u64>, ids: &[u64]) -> StoredMembership<u64, ()> {
