@@ -95,8 +95,12 @@ impl<A: App> Groups<A> {
     /// Creates a group with this node as its only member. If this node has a replica of the group already, returns that one.
     /// So a program may call this at every start. If the replica has lost its snapshot, this waits until another member sends one.
     ///
+    /// The node first asks the other members of the cluster whether they have a group with this number. It waits at most a second
+    /// for those that do not answer. If only they have the group, this creates a twin: see [`MultiRaft::lead`].
+    ///
     /// # Errors
-    /// See [`GroupError`].
+    /// [`GroupError::Exists`] if another member has the group, or this node has left it: [`join`](Self::join) it then. For the
+    /// others, see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.

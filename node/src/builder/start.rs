@@ -145,6 +145,13 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
                 });
                 parts.budget = SharedBudget::new(self.config.memory_budget_bytes);
                 parts.probe = Some((strict.clone(), |node| node.addr.clone()));
+                let metrics = raft.metrics();
+                parts.members = Arc::new(move || {
+                    let metrics = metrics.borrow();
+                    let nodes = metrics.membership.membership.nodes();
+                    let addresses = nodes.iter().map(|(id, member)| (*id, member.node.clone()));
+                    (!nodes.is_empty()).then(|| addresses.collect())
+                });
                 let started = MultiRaft::start(parts).await;
                 Some(started.map_err(|error| StartError::Node { id, reason: error.to_string() })?)
             }

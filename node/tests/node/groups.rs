@@ -77,6 +77,8 @@ async fn a_node_leaves_a_group_and_a_group_is_destroyed_with_all_its_data() {
     nodes[1].groups().join(7, [nodes[0].address()]).await.unwrap();
     nodes[1].groups().leave(7).await.unwrap();
     assert!(nodes[1].groups().get(7).is_none());
+    let led = nodes[1].groups().lead(7).await;
+    assert!(matches!(led, Err(GroupError::Exists { .. })), "it has left the group: {led:?}");
     let second = nodes[1].groups().join(7, [nodes[0].address()]).await.unwrap();
     assert_eq!(
         second.read(0, Consistency::Linearizable).await.unwrap().map(|word| word.len()),
