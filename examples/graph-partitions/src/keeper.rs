@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use openraft_node::multi::place;
-use openraft_node::{Group, Node};
+use openraft_node::{Consistency, Group, GroupError, Node};
 
 use crate::plan::{Place, PlanChange, Stage};
 use crate::state::{Command, State};
@@ -37,6 +37,12 @@ pub(crate) async fn keep(node: Node<State>, size: Size) {
         }
         let present = (node.raft().metrics().borrow().applied, node.groups().revision());
         if compared == Some(present) {
+            continue;
+        }
+        // A node with a new directory applies the plan from its beginning, and must not create what was planned long ago.
+        let creates =
+            node.peek(|state| state.plan.partitions.values().any(|place| place.stage == Stage::Planned));
+        if creates && node.raft_node().confirm_read(Consistency::Linearizable).await.is_err() {
             continue;
         }
         let places = node.peek(|state| state.plan.partitions.clone());
@@ -76,12 +82,14 @@ async fn tend(node: &Node<State>, number: u64, place: &Place) -> Result<(), Stri
     let planned = place.stage == Stage::Planned;
     match node.groups().get(number) {
         _ if planned && !first => Ok(()),
-        None if planned => {
-            node.groups().lead(number).await.map_err(|error| error.to_string())?;
-            reached(node, number, Stage::Created).await
-        }
+        None if planned => match node.groups().lead(number).await {
+            // If it exists, this node joins it in the next round.
+            Ok(_) | Err(GroupError::Exists { .. }) => reached(node, number, Stage::Created).await,
+            Err(error) => Err(error.to_string()),
+        },
         // The node has ended between the two steps.
         Some(_) if planned => reached(node, number, Stage::Created).await,
+        // The group refuses this as long as it has an earlier replica of this node. Each round asks again.
         None if mine => {
             let groups = node.groups();
             let joining = groups.join(number, Vec::<String>::new());
