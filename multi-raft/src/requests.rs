@@ -115,7 +115,11 @@ impl<C: RaftTypeConfig> Inner<C> {
                 GroupReply::Done { .. } => return Ok(()),
                 GroupReply::Ended { group_id } if running.group_id() == Some(group_id) => return Ok(()),
                 // It has nothing to lose.
-                GroupReply::Ended { .. } if running.was_never_admitted() => return Ok(()),
+                GroupReply::Ended { .. }
+                    if question == GroupQuestion::Leave && running.was_never_admitted() =>
+                {
+                    return Ok(());
+                }
                 GroupReply::Ended { .. } => "this replica does not know the id of its group yet".to_owned(),
                 GroupReply::Destroyed => format!("a member answers: {ENDED_WITHOUT_ID}"),
                 GroupReply::AskLeader { node } => {
