@@ -1,10 +1,11 @@
-//! Nodes with several groups. Groups are created, joined, left and destroyed, and clients write to them, while nodes die
-//! at any point and messages are lost. At the end, all nodes and links work again. Then each group must have every
+//! Nodes with several groups. Groups are created, joined, left and destroyed, and clients write to them and read them, while nodes die
+//! at any point, lose replicas and create twins, and messages are lost. At the end, all nodes and links work again. Then each group must have every
 //! acknowledged write exactly once, its members must be the nodes that have a replica, and no data of a destroyed group
 //! may be left.
 
 mod nodes;
 mod operator;
+mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +112,7 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
         steps: observer.steps(),
         faults,
         commits: acknowledged as u64,
-        operations: histories.values().map(|history| history.sent).sum(),
+        operations: histories.values().map(|history| history.sent + history.reads).sum(),
         coverage: Coverage::default(),
         digest: observer.digest(),
         ..Report::default()
@@ -122,6 +123,7 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
 async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), String> {
     let mut wrong = String::new();
     for _ in 0..PATIENCE.as_secs() {
+        twins::clear_up(nodes, group, history).await;
         let gone = is_gone(nodes, group).await;
         let settled = match history.end {
             End::Destroyed => gone,
@@ -162,6 +164,10 @@ async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
 /// Whether the group has all acknowledged writes, and its members are the nodes that have a replica.
 async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), String> {
     let (mut replicas, mut members) = (BTreeSet::new(), None);
+    let has_destroyed_a_twin = |id| {
+        let ended = nodes.store(id).records().ok().and_then(|records| records.get(&group)?.group_id);
+        ended.is_some_and(|ended| Some(ended) != history.id)
+    };
     for id in nodes.ids() {
         let Some(multi) = nodes.multi(id) else { return Err(format!("node {id} does not run")) };
         match multi.groups().remove(&group) {
@@ -177,6 +183,9 @@ async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(
                     let waits_for = replica.waiting.borrow().clone();
                     return Err(format!("node {id} is still {replica:?}: {waits_for}; {known:?}"));
                 }
+                if replica.group_id != history.id {
+                    return Err(format!("node {id} still has a twin"));
+                }
                 replicas.insert(id);
                 let metrics = replica.raft.metrics();
                 let metrics = metrics.borrow();
@@ -185,6 +194,7 @@ async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(
                 }
             }
             None => {}
+            Some(GroupStatus::Destroyed) if has_destroyed_a_twin(id) => {}
             other => return Err(format!("node {id} has {other:?}")),
         }
     }
@@ -214,11 +224,5 @@ async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(
     let reply = leader.client_write(ask).await.map_err(|error| error.to_string())?.reply;
     let Reply::Mismatch(Some(written)) = reply else { return Err(format!("it answers {reply:?}")) };
     let written = written.split_whitespace().map(|number| number.parse().expect("a number was written"));
-    let written: Vec<u64> = written.collect();
-    let found: BTreeSet<u64> = written.iter().copied().collect();
-    if found.len() != written.len() {
-        return Err(format!("a write was carried out twice: {written:?}"));
-    }
-    let lost: Vec<_> = history.acknowledged.difference(&found).collect();
-    if lost.is_empty() { Ok(()) } else { Err(format!("it has lost {lost:?}, which it had acknowledged")) }
+    history.judge(&written.collect::<Vec<u64>>())
 }

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use openraft_adapters::memory::{MemGroups, MemRouter, MemStateMachine};
-use openraft_adapters::{Env, GroupReply, GroupRequest, GroupServer, MailboxMap, RaftServer};
+use openraft_adapters::memory::{MemGroups, MemRouter, MemStateMachine, MemStateReader};
+use openraft_adapters::{Env, GroupReply, GroupRequest, GroupServer, GroupStore, MailboxMap, RaftServer};
 use openraft_engine::{BasicNode, ClusterVersion};
-use openraft_multi::{MultiParts, MultiRaft};
+use openraft_multi::{GroupReplica, MultiParts, MultiRaft};
 use rand::Rng;
 use tokio::sync::{Notify, oneshot};
 
@@ -27,12 +27,20 @@ pub(super) struct Nodes {
     pub(super) router: MemRouter<Types>,
     stores: BTreeMap<u64, MemGroups<Types>>,
     lives: Mutex<BTreeMap<u64, Life>>,
+    /// Held by who starts nodes or changes the store of a stopped one.
+    workshop: tokio::sync::Mutex<()>,
+    /// Whether the nodes ask each other before they create a group.
+    asks_members: bool,
 }
+
+/// The states that a node has opened last, by group.
+type States = Arc<Mutex<BTreeMap<u64, MemStateReader<Types, Numbers>>>>;
 
 struct Life {
     env: Env,
     process: Process,
     multi: MultiRaft<Types>,
+    states: States,
 }
 
 pub(super) fn address(id: u64) -> BasicNode {
@@ -87,7 +95,8 @@ impl Nodes {
             let old = GROUPS.filter(|_| chance.draw(Rng::random));
             old.for_each(|group| store.mark_old(group, u64::MAX));
         }
-        Self { chance, observer, router: MemRouter::new(), stores, lives: Mutex::default() }
+        let ((lives, workshop), asks_members) = (Default::default(), chance.one_in(2));
+        Self { chance, observer, router: MemRouter::new(), stores, lives, workshop, asks_members }
     }
 
     fn lives(&self) -> MutexGuard<'_, BTreeMap<u64, Life>> {
@@ -104,6 +113,30 @@ impl Nodes {
 
     pub(super) fn multi(&self, id: u64) -> Option<MultiRaft<Types>> {
         self.lives().get(&id).map(|life| life.multi.clone())
+    }
+
+    pub(super) fn replica(&self, id: u64, group: u64) -> Option<GroupReplica<Types>> {
+        self.multi(id)?.replica(group)
+    }
+
+    /// The state of the replica that runs on this node.
+    pub(super) fn state(&self, id: u64, group: u64) -> Option<MemStateReader<Types, Numbers>> {
+        let states = self.lives().get(&id)?.states.clone();
+        states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+    }
+
+    /// Ends a node, takes from its store all that it has of a group, and starts it again.
+    pub(super) async fn wipe(&self, id: u64, group: u64) {
+        let _workshop = self.workshop.lock().await;
+        self.stop(id).await;
+        self.observer.note(format!("n{id} loses the group {group}"));
+        let store = self.store(id);
+        store
+            .clear(group)
+            .await
+            .and(store.record(group, None).await)
+            .expect("a store in memory does not fail");
+        self.start(id, true).await;
     }
 
     /// Starts a node. If it is `mortal`, it may die at any point from now on.
@@ -123,6 +156,8 @@ impl Nodes {
         let env = Env { clock, spawner: Arc::new(process.clone()) };
         let (store, network) =
             (Arc::new(self.stores[&id].clone()), Arc::new(self.router.factory(id, env.clone())));
+        let states = States::default();
+        let opened = states.clone();
         let mut parts = MultiParts::new(
             id,
             address(id),
@@ -130,9 +165,15 @@ impl Nodes {
             network,
             Arc::new(OfProcess { mailboxes: self.router.mailboxes(id, address(id)), env: env.clone() }),
             Box::new(move |group, _| {
-                Box::new(MemStateMachine::<Types, Numbers>::open(store.mem_snapshots(group)))
+                let machine = MemStateMachine::<Types, Numbers>::open(store.mem_snapshots(group));
+                opened.lock().unwrap_or_else(PoisonError::into_inner).insert(group, machine.reader());
+                Box::new(machine)
             }),
         );
+        if self.asks_members {
+            let ids = self.ids();
+            parts.members = Arc::new(move || Some(ids.iter().map(|id| (*id, address(*id))).collect()));
+        }
         (parts.env, parts.spread_leaders) = (env.clone(), true);
         // There are fewer tickets than groups, so that some groups always wait to campaign.
         parts.campaigns_at_once = 1 + (id % 2) as usize;
@@ -144,7 +185,7 @@ impl Nodes {
         let (tell, told) = oneshot::channel();
         env.spawn("start", async move { drop(tell.send(MultiRaft::start(parts).await)) });
         match Env::tokio().timeout(START, told).await {
-            Ok(Ok(Ok(multi))) => drop(self.lives().insert(id, Life { env, process, multi })),
+            Ok(Ok(Ok(multi))) => drop(self.lives().insert(id, Life { env, process, multi, states })),
             Ok(Ok(Err(error))) => self.observer.fail(format!("node {id} does not start: {error}")),
             _ => {
                 if !process.is_dead() {
@@ -206,6 +247,7 @@ impl Nodes {
                 (rng.random_range(1..=count), rng.random_range(1..=count), rng.random_range(0..6))
             });
             faults += 1;
+            let _workshop = self.workshop.lock().await;
             match kind {
                 0 => self.stop(id).await,
                 1 if id != other => self.router.cut(id, other),

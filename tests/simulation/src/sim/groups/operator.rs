@@ -1,24 +1,60 @@
-//! The operator of a group: creates it, adds and removes replicas, writes to it, and sometimes destroys it.
+//! The operator of a group: creates it, adds and removes replicas, writes to it and reads it, and sometimes destroys it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft_multi::GroupError;
+use openraft_core::ReadPolicy;
+use openraft_engine::{ClusterId, Replica};
+use openraft_multi::{GroupError, Raft};
 use rand::Rng;
 
 use super::super::clock::sleep;
 use super::super::kv::Action;
 use super::nodes::{Nodes, address};
+use super::{Types, twins};
 
 /// How long the operator waits for the answer to a call.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What the operator and the clients of a group know.
 #[derive(Debug, Default)]
 pub(super) struct GroupHistory {
+    /// The id of the group. Any other group with its number is a twin.
+    pub(super) id: Option<ClusterId>,
+    /// A replica whose data was lost, and which may still be a member.
+    pub(super) lost: Option<Replica<u64>>,
+    /// The numbers from 1 to this one were sent to the group.
     pub(super) sent: u64,
+    /// How many reads were answered.
+    pub(super) reads: u64,
     pub(super) acknowledged: BTreeSet<u64>,
     pub(super) end: End,
+}
+
+impl GroupHistory {
+    /// The replica of this node, if it is known to be one of the group and not of a twin.
+    pub(super) fn replica(&self, nodes: &Nodes, id: u64, group: u64) -> Option<Raft<Types>> {
+        nodes.replica(id, group).filter(|replica| replica.group_id == self.id).map(|replica| replica.raft)
+    }
+
+    /// The nodes whose replicas take themselves for the leader.
+    pub(super) fn leaders(&self, nodes: &Nodes, group: u64) -> Vec<(u64, Raft<Types>)> {
+        let replicas = nodes.ids().into_iter().filter_map(|id| Some((id, self.replica(nodes, id, group)?)));
+        replicas.filter(|(id, raft)| raft.metrics().borrow().current_leader == Some(*id)).collect()
+    }
+
+    /// Checks a state that must have all writes that were acknowledged so far.
+    pub(super) fn judge(&self, written: &[u64]) -> Result<(), String> {
+        let found: BTreeSet<u64> = written.iter().copied().collect();
+        if found.len() != written.len() {
+            return Err(format!("a write was carried out twice: {written:?}"));
+        }
+        if found.last() > Some(&self.sent) {
+            return Err(format!("it has writes of a twin: {written:?}"));
+        }
+        let lost: Vec<_> = self.acknowledged.difference(&found).collect();
+        if lost.is_empty() { Ok(()) } else { Err(format!("it has lost {lost:?}, which it had acknowledged")) }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +74,6 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
     let any = || ids[nodes.chance.draw(|rng| rng.random_range(0..ids.len()))];
     let over = || nodes.observer.steps() >= steps || nodes.observer.violation().is_some();
     let home = any();
-    // Create the group on the same node each time: another node would create another group.
     while nodes
         .call(home, PATIENCE, |multi| async move { multi.lead(group).await })
         .await
@@ -46,10 +81,12 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
     {
         sleep(Duration::from_secs(1)).await;
     }
+    history.id = twins::recorded_id(nodes, home, group);
     nodes.observer.note(format!("group {group} is there, on n{home}"));
+    let mut had_twins = false;
     while !over() {
         let id = any();
-        let told = match nodes.chance.draw(|rng| rng.random_range(0..40)) {
+        let told = match nodes.chance.draw(|rng| rng.random_range(0..50)) {
             0..10 => {
                 let others = ids.iter().filter(|other| **other != id).map(|other| address(*other)).collect();
                 let join = |multi: openraft_multi::MultiRaft<_>| async move {
@@ -63,11 +100,13 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
             }
             15 => {
                 let destroy = |multi: openraft_multi::MultiRaft<_>| async move { multi.destroy(group).await };
+                let is_member = history.replica(nodes, id, group).is_some();
                 let told = nodes.call(id, PATIENCE, destroy).await;
                 match &told {
                     // This node has no replica, so it cannot destroy the group.
                     Some(Err(GroupError::NoReplica { .. })) => {}
-                    Some(Ok(())) => history.end = End::Destroyed,
+                    // A replica that is still joining may have found a twin.
+                    Some(Ok(())) if is_member || !had_twins => history.end = End::Destroyed,
                     _ => history.end = End::Open,
                 }
                 (format!("n{id} destroys"), told)
@@ -75,6 +114,24 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
             // This is long enough for the group to rest.
             16 => {
                 sleep(nodes.chance.micros(1_000_000, 300_000_000)).await;
+                continue;
+            }
+            17..19 => {
+                had_twins = true;
+                twins::create(nodes, group, id, &mut history).await;
+                for _ in 0..nodes.chance.draw(|rng| rng.random_range(0..20)) {
+                    write(nodes, group, &mut history).await;
+                    read(nodes, group, any(), &mut history).await;
+                    sleep(nodes.chance.micros(1_000, 5_000_000)).await;
+                }
+                while !over() && !twins::clear_up(nodes, group, &history).await {
+                    sleep(Duration::from_secs(1)).await;
+                }
+                history.lost.take_if(|_| !over());
+                continue;
+            }
+            19..27 => {
+                read(nodes, group, id, &mut history).await;
                 continue;
             }
             _ => {
@@ -96,28 +153,29 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
 
 /// Writes a new number to the leader of the group.
 async fn write(nodes: &Nodes, group: u64, history: &mut GroupHistory) {
-    for id in nodes.ids() {
-        let leads = nodes.multi(id).and_then(|multi| multi.group(group)).is_some_and(|raft| {
-            let metrics = raft.metrics();
-            let leader = metrics.borrow().current_leader;
-            leader == Some(id)
-        });
-        if !leads {
-            continue;
-        }
+    for (id, raft) in history.leaders(nodes, group) {
         history.sent += 1;
         let number = history.sent;
         let change = super::change(Action::Put(number.to_string()));
-        let write = |multi: openraft_multi::MultiRaft<super::Types>| async move {
-            match multi.group(group) {
-                Some(raft) => raft.client_write(change).await.is_ok(),
-                None => false,
-            }
-        };
-        if nodes.call(id, PATIENCE, write).await == Some(true) {
+        if nodes.call(id, PATIENCE, |_| async move { raft.client_write(change).await.is_ok() }).await
+            == Some(true)
+        {
             history.acknowledged.insert(number);
             return;
         }
     }
     sleep(Duration::from_millis(100)).await;
+}
+
+/// Makes a linearizable read on this node, and checks what it sees.
+async fn read(nodes: &Nodes, group: u64, id: u64, history: &mut GroupHistory) {
+    let Some((raft, state)) = history.replica(nodes, id, group).zip(nodes.state(id, group)) else { return };
+    let read =
+        |_| async move { raft.ensure_linearizable(ReadPolicy::Follower).await.ok().map(|_| state.get()) };
+    let Some(Some(seen)) = nodes.call(id, PATIENCE, read).await else { return };
+    history.reads += 1;
+    let seen: Vec<u64> = seen.0.iter().map(|number| number.parse().expect("a number was written")).collect();
+    if let Err(what) = history.judge(&seen) {
+        nodes.observer.fail(format!("group {group}: a read on node {id} shows that {what}"));
+    }
 }
