@@ -12,7 +12,7 @@ use openraft_engine::{ClusterId, StoreId};
 use crate::GroupError;
 use crate::farewell::Farewell;
 use crate::multi::{Inner, OWN_GROUP, for_each};
-use crate::replica::{LOG_IS_GONE, Running, Start};
+use crate::replica::{Running, Start};
 
 const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
                          nodes have the group, give this one a new store with `raftctl member replace`";
@@ -199,10 +199,16 @@ impl<C: RaftTypeConfig> Inner<C> {
     /// Writes no record, because the node must start on a full disk too.
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
         match record.stage {
+            // The store may have lost the later record that the node has left the group.
+            GroupStage::Led | GroupStage::Joined { .. }
+                if self.parts.store.is_set_back() && !self.has_data(group).await.unwrap_or(true) =>
+            {
+                return tracing::warn!(
+                    group,
+                    "the store was set back, and has a record of this group but no data"
+                );
+            }
             GroupStage::Led if !self.has_data(group).await.unwrap_or(true) => {
-                if self.parts.store.is_set_back() {
-                    return drop(self.note_failure(group, LOG_IS_GONE));
-                }
                 tracing::warn!(group, "the node ended while it created this group: `lead` creates it anew");
                 (record.group_id, record.stage) = (None, GroupStage::Removed);
             }

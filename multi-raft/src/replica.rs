@@ -17,7 +17,7 @@ use crate::multi::Inner;
 use crate::requests::Addressee;
 
 /// Why the replica that has created a group does not start with an empty log. It would be a second group with the same id.
-pub(crate) const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
+const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
                                       this one a new store with `raftctl member replace`";
 
 /// Why a replica is started.

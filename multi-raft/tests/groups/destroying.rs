@@ -112,7 +112,10 @@ async fn a_replica_learns_of_its_end_although_many_groups_before_it_stay_without
     let gone = MembershipChange::RemoveNodes([3].into());
     second.group(100).unwrap().change_membership(gone).await.unwrap();
     second.destroy(100).await.unwrap();
+    cluster.stop(2, second).await;
     let third = cluster.start(3).await;
+    pass(10).await;
+    let _second = cluster.start(2).await;
     pass(30).await;
     assert!(matches!(third.groups()[&100], GroupStatus::Destroyed), "{:?}", third.groups()[&100]);
 }

@@ -113,8 +113,8 @@ async fn a_store_that_was_set_back_changes_no_group_and_answers_no_question() {
     let (third, before) = (&nodes[2], cluster.disks[&3].records().unwrap());
     cluster.disks[&3].set_back();
     let set_back = |group| Err(GroupError::SetBack { group });
-    assert_eq!(third.lead(8).await.map(drop), set_back(8));
-    assert_eq!(third.join(8, vec![address(1)]).await.map(drop), set_back(8));
+    let calls = async { (third.lead(8).await.map(drop), third.join(8, vec![address(1)]).await.map(drop)) };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), calls).await, Ok((set_back(8), set_back(8))));
     assert_eq!(third.leave(7).await, set_back(7));
     assert_eq!(third.destroy(7).await, set_back(7));
     let join = GroupQuestion::Join { node: address(1), promote: true };
@@ -143,6 +143,17 @@ async fn a_store_that_was_set_back_deletes_no_log_for_an_old_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_store_that_was_set_back_starts_no_replica_from_an_old_record() {
+    for stage in [GroupStage::Led, GroupStage::Joined { members: vec![address(2)], promote: true }] {
+        let mut cluster = stopped_founder().await;
+        set_stage(&cluster, stage).await;
+        cluster.disks[&1].clear(7).await.unwrap();
+        cluster.disks[&1].set_back();
+        assert!(cluster.start(1).await.groups().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_whose_entries_were_contradicted_keeps_them_when_it_is_removed() {
     let mut cluster = Cluster::default();
     let nodes = cluster.start_three().await;
@@ -153,6 +164,8 @@ async fn a_replica_whose_entries_were_contradicted_keeps_them_when_it_is_removed
     let vote = openraft_engine::SavedVote::contradicted(log.log_state().await.unwrap().vote.vote);
     openraft_adapters::flushed(|io| log.save_vote(vote, io)).await.unwrap();
     group.change_membership(MembershipChange::RemoveNodes([3].into())).await.unwrap();
+    // Its node notices that the leader is another one, and asks whether the replica is still a member.
+    group.transfer_leader(Some(2)).await.unwrap();
     let _third = cluster.start(3).await;
     pass(60).await;
     assert!(cluster.has_log(3));
