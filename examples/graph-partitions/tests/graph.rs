@@ -127,6 +127,40 @@ async fn answers_are_those_of_a_plain_graph_while_a_node_goes_and_another_comes(
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_replaced_after_it_lost_its_disk_gets_its_partitions_again() {
+    let (dir, cluster, edges) = (tempfile::tempdir().unwrap(), addresses(3), random_edges(2, 500));
+    let mut nodes = Vec::new();
+    for (id, _) in &cluster {
+        nodes.push(start(dir.path(), *id, &cluster).await);
+    }
+    load(nodes[0].address(), &edges).await;
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    nodes.push(start(&dir.path().join("new disk"), 3, &cluster).await);
+
+    let (client, end) = (Client::default(), Instant::now() + Duration::from_secs(120));
+    let replace = format!("/node/v1/members/3/replace?address={}", cluster[2].1);
+    while let Err(error) =
+        client.call::<serde_json::Value>(&cluster[0].1, hyper::Method::POST, &replace, "").await
+    {
+        assert!(Instant::now() < end, "{error}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    loop {
+        let groups: Vec<serde_json::Value> =
+            client.call(&cluster[2].1, hyper::Method::GET, "/node/v1/groups", "").await.unwrap();
+        if groups.iter().filter(|group| group["voters"] == serde_json::json!([1, 2, 3])).count() == 8 {
+            break;
+        }
+        assert!(Instant::now() < end, "the node has not got its partitions: {groups:?}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    check(nodes[2].address(), &edges).await;
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
 #[test]
 fn lists_are_read_as_people_save_them() {
     let text = "\u{feff}# people\r\nann\tbob\tknows well\r\n\r\nann  carl\n";
