@@ -127,7 +127,11 @@ async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Fa
     let copy = copy.as_ref().map(|copy| copy.display().to_string());
     let result =
         json!({ "node": id, "address": address, "last_log_index": last, "changes": changes, "copy": copy });
-    let of_groups = if groups > 1 { "It is the only member of its other groups too.\n" } else { "" };
+    let of_groups = if groups > 1 {
+        "It leads its other groups alone too. Groups that only other nodes had are lost.\n"
+    } else {
+        ""
+    };
     let text = format!(
         "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n{of_groups}\
          Start it as before. Let each further node join it at {address}, with an empty\n\

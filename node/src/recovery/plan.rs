@@ -18,7 +18,7 @@ type Id = LogId<u64>;
 pub(super) struct Plan {
     pub(super) groups: BTreeMap<u64, Fate>,
     sources: Vec<PathBuf>,
-    /// Whether the directory had lost the end of its log before.
+    /// Whether the directory had lost something before: the end of its log, a vote, or records.
     is_incomplete: bool,
 }
 
@@ -118,7 +118,7 @@ impl Plan {
         let mut said = Vec::new();
         if self.is_incomplete {
             said.push(
-                "the end of the log is lost, perhaps with acknowledged writes; what is before it is kept"
+                "a part of the store is lost, perhaps with acknowledged writes; what is left is kept"
                     .to_owned(),
             );
         }

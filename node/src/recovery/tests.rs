@@ -156,6 +156,7 @@ fn nothing_is_recommended_if_each_directory_loses_something() {
         (vec![log(7, 9), log(8, 5)], vec![log(7, 5), log(8, 9)], "group 8: the entries 6 to 9 of b"),
         (vec![log(7, 9)], vec![log(8, 9)], "has no replica"),
         (vec![log(7, 90).named("x")], vec![log(7, 9).named("y")], "another group with the same number"),
+        (vec![log(7, 90)], vec![log(7, 9).named("y")], "has lost the id"),
         (vec![log(7, 20).next_term(6)], vec![committed], "contradict"),
         (vec![log(7, 20).next_term(6)], vec![contradicted], "contradict"),
         (

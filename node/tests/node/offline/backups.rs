@@ -7,7 +7,7 @@ use std::path::Path;
 use futures::TryStreamExt;
 use openraft_node::{Backup, BackupError, Consistency, Node};
 
-use super::{alone, contents, soon};
+use super::{alone, contents, sendable, soon};
 use crate::shared::{Words, end};
 
 const ADDRESS: &str = "127.0.0.1:9";
@@ -86,7 +86,7 @@ async fn a_file_that_changed_after_its_check_is_refused_and_nothing_is_left_behi
     fs::create_dir(root.path().join("empty")).unwrap();
     let before = contents(root.path());
     for name in ["new/below", "empty"] {
-        let refused = backup.restore(root.path().join(name), 1, ADDRESS, None).await;
+        let refused = sendable(backup.restore(root.path().join(name), 1, ADDRESS, None)).await;
         assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
         assert_eq!(contents(root.path()), before);
     }

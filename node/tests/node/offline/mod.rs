@@ -17,6 +17,11 @@ async fn soon<T>(coming: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), coming).await.expect("it takes too long")
 }
 
+/// Compiles only if a program can spawn the future.
+fn sendable<F: Future + Send>(future: F) -> F {
+    future
+}
+
 /// Starts node 1 on `dir` as a cluster of its own. Its metrics lag by a minute.
 async fn alone(dir: &Path) -> Node<Words> {
     let (id, address, listener) = listeners(1).remove(0);

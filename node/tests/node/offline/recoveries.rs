@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_node::{Consistency, Examination, RecoveryError, Survivor};
 
-use super::{alone, contents, soon};
+use super::{alone, contents, sendable, soon};
 use crate::shared::end;
 
 fn word(number: usize) -> String {
@@ -65,14 +65,15 @@ async fn recover(dir: &Path, sources: &[&Path]) -> (String, PathBuf) {
         opened.push(Survivor::open(source).await.unwrap());
     }
     let before = contents(dir);
-    let recovery = Survivor::open(dir).await.unwrap().prepare(None, opened).await.unwrap();
+    let recovery =
+        sendable(sendable(Survivor::open(dir)).await.unwrap().prepare(None, opened)).await.unwrap();
     assert!(contents(dir) == before, "nothing is changed before it is said");
     let (said, kept) = (recovery.changes.join("\n"), recovery.copy.clone().unwrap());
     recovery.carry_out().await.unwrap();
     for (path, bytes) in before.iter().filter(|(path, _)| path.is_file()) {
         assert!(fs::read(kept.join(path.strip_prefix(dir).unwrap())).unwrap() == *bytes, "{path:?}");
     }
-    let found = Examination::read(dir).await.unwrap();
+    let found = sendable(Examination::read(dir)).await.unwrap();
     assert!(!found.is_damaged(), "{found:?}");
     (said, kept)
 }
@@ -96,7 +97,7 @@ async fn the_only_voter_goes_on_with_the_entries_before_a_damaged_one() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     written(dir, false).await;
-    let sound = Survivor::open(dir).await.unwrap().found_new_cluster(None).await;
+    let sound = sendable(Survivor::open(dir).await.unwrap().found_new_cluster(None)).await;
     assert!(matches!(sound, Err(RecoveryError::OnlyVoter { .. })), "{sound:?}");
     flip(dir, "word 07");
     let unasked = Survivor::open(dir).await.unwrap().found_new_cluster(None).await;
@@ -123,7 +124,7 @@ async fn the_only_voter_goes_on_with_a_log_that_became_shorter() {
     damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
     assert!(Examination::read(dir).await.unwrap().is_damaged());
     let (said, _) = recover(dir, &[]).await;
-    assert!(said.contains("the end of the log is lost"), "{said}");
+    assert!(said.contains("a part of the store is lost"), "{said}");
     assert!((8..=12).contains(&words_served(dir).await));
 }
 
