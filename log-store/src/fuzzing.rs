@@ -106,7 +106,7 @@ fn read_all(files: Arc<Files>) -> Result<(), String> {
         locked(&group.state).to_log_state()?;
         let (first, end) = locked(&group.state).bounds();
         let parts: Vec<_> = locked(&group.index).extents.iter().map(|part| part.first..part.end).collect();
-        for indexes in parts.into_iter().chain([first..end]) {
+        for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
             // Damaged entries are an error here, and no reason to refuse the log.
             if let Ok(entries) = crate::log::read(group, indexes.clone(), u64::MAX) {
                 assert!(entries.iter().map(|entry| entry.log_id.index).eq(indexes), "a read skips nothing");
@@ -283,6 +283,6 @@ mod tests {
         let group = |seed: &[u8]| locked(&start(sealed(seed).unwrap()).unwrap().shared.groups)[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
         assert_eq!(crate::log::read(&group(&seeds[1]), 1..8, u64::MAX).unwrap().len(), 7);
-        assert_eq!(locked(&group(&seeds[2]).index).damaged.to_vec(), vec![0..6]);
+        assert_eq!(locked(&group(&seeds[2]).index).damaged.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }
