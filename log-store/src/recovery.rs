@@ -171,7 +171,7 @@ impl<C: RaftTypeConfig> Opened<C> {
 
     /// The start has found that writes are lost.
     fn mark(&mut self, mark: Mark, damage: Damage) {
-        tracing::error!(%damage, "a part of the log is lost, perhaps with votes: remove this node from its cluster, move its directory aside, and add the node again");
+        tracing::error!(%damage, "a part of the log is lost, perhaps with votes");
         self.damage.push(damage);
         (self.journal.mark, self.journal.has_new_mark) = (self.journal.mark.max(mark), true);
     }
