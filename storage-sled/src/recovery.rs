@@ -187,6 +187,10 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let last = state.last_log_id.max(snapshot);
         if let Some(covered) = snapshot.filter(|covered| Some(*covered) > state.last_log_id) {
             // A crash came between the installation of a snapshot and the purge that follows it.
+            if state.last_log_id.next_index() > covered.index + 1 {
+                // These entries are of an earlier leader than the snapshot's last one, and so were never committed.
+                flushed(|io| log.truncate(covered.index + 1, io)).await?;
+            }
             flushed(|io| log.purge(covered, io)).await?;
         }
         let term = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term)) + 1;

@@ -95,6 +95,19 @@ async fn a_snapshot_that_reaches_beyond_the_log_is_kept_and_the_log_goes_on_behi
 }
 
 #[tokio::test]
+async fn a_longer_log_of_an_earlier_leader_gives_way_to_the_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    append(&store.log(0), run(1, 0..30, 50)).await;
+    let snapshot = openraft_adapters::SnapshotMetaOf::<T> { last_log_id: Some(id(7, 20)), ..meta(20) };
+    store.snapshots(0).write(snapshot, "state".into()).await.unwrap();
+    let new = store.found_new_cluster(BasicNode::new("new:1")).await.unwrap();
+    drop(store);
+    let state = open(dir.path()).log(0).log_state().await.unwrap();
+    check_alone(&state, new.replica.store_id, 21, 7);
+}
+
+#[tokio::test]
 async fn a_recovery_that_was_cut_short_keeps_nodes_away_and_ends_with_the_identity_that_it_drew() {
     let dir = tempfile::tempdir().unwrap();
     member_of_three(dir.path()).await;
