@@ -20,8 +20,8 @@ pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, St
     })
 }
 
-/// Finds a replica that has a log and no record. In a directory without evidence, only this shows that the database is behind:
-/// the record is written before the log, and removed after it.
+/// Finds a replica that has a log and no record: the record is written before the log, and removed after it. Only this shows a
+/// database that is behind if it has no evidence, or was put back together with it.
 ///
 /// A program may also use logs without any records. Then this node has the directory's store id in every group, whereas a
 /// replica with a record has a store id of its own.
@@ -39,8 +39,8 @@ pub(crate) fn of_records<C: RaftTypeConfig>(
         last.membership.nodes().get(&me.node_id).map(|member| member.store_id)
     };
     let lacks_record = |group: &u64| {
-        store_in(*group).is_some_and(|store_id| store_id != me.store_id)
-            && !db.contains_key(format::group(*group)).unwrap_or(false)
+        !db.contains_key(format::group(*group)).unwrap_or(false)
+            && store_in(*group).is_some_and(|store_id| store_id != me.store_id)
     };
     if store_in(0) != Some(me.store_id) {
         return None;

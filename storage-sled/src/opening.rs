@@ -83,7 +83,7 @@ impl Opening {
         let mut temporary = None;
         let logs = Arc::new(self.open_logs::<C>(&db, frozen, &mut temporary, &mut found)?);
         let mut snapshots = self.open_snapshots::<C>(&db, frozen, &mut temporary)?;
-        if !has_evidence {
+        if found.is_empty() && !logs.is_set_back() {
             found.extend(losses::of_records(&db, &logs, &snapshots, identity.replica()));
         }
         for loss in &found {

@@ -34,6 +34,7 @@ async fn history() -> (TempDir, TempDir) {
     begin(&store, 0, store.identity().replica.store_id).await;
     lead(&store, 7).await;
     fs::copy(dir.path().join("db"), older.path().join("db")).unwrap();
+    fs::copy(dir.path().join("db-evidence"), older.path().join("db-evidence")).unwrap();
     store.clear(7).await.unwrap();
     store.record(7, None).await.unwrap();
     lead(&store, 8).await;
@@ -95,6 +96,13 @@ async fn an_older_copy_of_db_sets_the_store_back() {
     let (dir, older) = history().await;
     put_back(&older, &dir);
     check_set_back(dir.path(), "db ends after 3 of its 5 writes").await;
+}
+
+#[tokio::test]
+async fn an_older_copy_of_db_with_its_evidence_is_shown_by_a_log_without_a_record() {
+    let (dir, older) = history().await;
+    copy(older.path(), dir.path());
+    check_set_back(dir.path(), "group 8 has a log").await;
 }
 
 #[tokio::test]
