@@ -13,7 +13,7 @@ use openraft_tests::explore::{Order, Outcome, Scope, Size, run, scopes};
 /// Searches every order of events, within stated bounds, of real engines and their flow control.
 #[derive(Parser)]
 struct Arguments {
-    /// How far the scopes reach: `ci` ends within two minutes, `full` within some ten minutes for each scope.
+    /// How far the scopes reach: `ci` ends within minutes, `full` too if it is optimized, and `long` within an hour.
     #[arg(long, value_enum, default_value = "ci")]
     scope: Reach,
     /// Only the scopes of these names.
@@ -41,6 +41,7 @@ struct Arguments {
 enum Reach {
     Ci,
     Full,
+    Long,
 }
 
 fn parse_budget(text: &str) -> Result<(String, u8), String> {
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
     let size = match arguments.scope {
         Reach::Ci => Size::Ci,
         Reach::Full => Size::Full,
+        Reach::Long => Size::Long,
     };
     let wanted =
         |scope: &&Scope| arguments.only.is_empty() || arguments.only.iter().any(|name| name == scope.name);
@@ -75,7 +77,7 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    // A breadth-first search of the full scopes would not fit into memory.
+    // A breadth-first search of the larger scopes would not fit into memory.
     let order = if size == Size::Ci { Order::Breadth } else { Order::Depth };
     let outcomes = search(&chosen, order, arguments.threads, Duration::from_secs(arguments.limit));
     let violations: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.violation.as_ref()).collect();

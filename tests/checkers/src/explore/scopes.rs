@@ -1,4 +1,4 @@
-//! The scopes that are searched, in two sizes.
+//! The scopes that are searched, in three sizes.
 
 use super::scope::Cost::{
     Beat, Crash, Delay, Doubt, Duplicate, GiveUp, Read, Reorder, Retry, Sleep, Snapshot, Timeout, Transfer,
@@ -12,8 +12,10 @@ use crate::world::Goal;
 pub enum Size {
     /// All of them together take about two minutes.
     Ci,
-    /// Each of them takes about ten minutes, on a core of its own.
+    /// All of them together take about five minutes on two cores.
     Full,
+    /// The largest: each has together what the others have only apart. All of them take up to an hour on two cores.
+    Long,
 }
 
 /// The scopes of this size.
@@ -21,6 +23,7 @@ pub fn scopes(size: Size) -> &'static [Scope] {
     match size {
         Size::Ci => CI,
         Size::Full => FULL,
+        Size::Long => LONG,
     }
 }
 
@@ -220,5 +223,21 @@ const FULL: &[Scope] = &[
         budgets: at_most(&[(Beat, 2), (Write, 1), (Doubt, 1), (Timeout, 1)]),
         under_way_max: 4,
         ..REST
+    },
+];
+
+/// The largest first, so that the threads end at about the same time.
+const LONG: &[Scope] = &[
+    Scope { budgets: at_most(&[(Beat, 2), (Write, 1), (Timeout, 2), (Crash, 1)]), under_way_max: 4, ..REST },
+    Scope {
+        budgets: at_most(&[(Read, 2), (Write, 1), (Timeout, 1)]),
+        under_way_max: 4,
+        goals: &[Goal::Read, Goal::Elected, Goal::Committed],
+        ..READ
+    },
+    Scope {
+        budgets: at_most(&[(Write, 2), (Snapshot, 2), (Crash, 1), (Timeout, 1), (GiveUp, 1), (Retry, 1)]),
+        under_way_max: 4,
+        ..SNAPSHOT
     },
 ];
