@@ -12,13 +12,13 @@ use openraft_tests::chaos::program;
 use openraft_tests::upgrade::{Settings, run};
 
 /// Starts three nodes of one release on loopback, replaces them one by one by those of another, back, and forth again; then
-/// raises the version of the cluster, after which the first release must be refused. On the way, the cluster changes to TLS and
+/// raises the version of the cluster. Without `go-back`, the first release must then be refused. On the way, the cluster changes to TLS and
 /// back.
 /// Exit codes: 0 if nothing was lost, refused or out of order; 1 if something was; 2 if it could not be run.
 #[derive(Parser)]
 struct Arguments {
     /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is built.
-    #[arg(long, default_value = "90d574c")]
+    #[arg(long, default_value = "deae7ef")]
     from: String,
     /// The release to go to, in the same form, or `next-release`: this workspace with a made-up message, entry and file format, which
     /// must not be used before the version of the cluster allows it. Without it, the program of this workspace.

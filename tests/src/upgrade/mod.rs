@@ -30,7 +30,7 @@ const NODES: u64 = 3;
 const LOADS: [usize; 2] = [0, 2];
 
 /// How long a node may take to serve. If it takes longer, that is a defect.
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
@@ -54,6 +54,11 @@ struct Upgrade<'a> {
     /// The certificate of all nodes and clients.
     certificate: Files,
     histories: Vec<PathBuf>,
+    /// Whether the two programs are of different releases. Then a directory needs `go-back` before the earlier one opens it. The
+    /// made-up release writes nothing new before the version is raised.
+    needs_go_back: bool,
+    /// How many writes had an unknown outcome so far.
+    unknown: u64,
 }
 
 /// Runs it, prints a line for each step and the verdict, and returns whether all is as it must be.
@@ -78,14 +83,11 @@ pub fn run(settings: &Settings) -> Result<bool, String> {
         "{:<13} {:>4} {:>10} {:>10} {:>6} {:>7}",
         "phase", "node", "back in ms", "operations", "failed", "unknown"
     );
-    let mut upgrade = Upgrade { settings, cluster, certificate, histories: Vec::new() };
+    let needs_go_back = release(&settings.from)? != release(&settings.to)?;
+    let mut upgrade =
+        Upgrade { settings, cluster, certificate, histories: Vec::new(), needs_go_back, unknown: 0 };
     upgrade.step("upgrade", 1, &settings.to, Some("accept"))?;
-    // Two nodes still run the earlier release, so raising the version must be refused.
-    let newest = upgrade.newest_version()?.to_string();
-    match upgrade.command(&["raise-version", "--to", &newest]) {
-        Ok(said) => upgrade.cluster.defect(format!("the version was raised beside earlier nodes: {said}")),
-        Err(refused) => println!("not raised yet: {}", refused.trim()),
-    }
+    upgrade.raising_is_refused()?;
     (2..=NODES).try_for_each(|id| upgrade.step("upgrade", id, &settings.to, Some("accept")))?;
     upgrade.phase("way back", &settings.from, None)?;
     // Nodes that prefer TLS reach those that do not speak it.
@@ -135,7 +137,7 @@ impl Upgrade<'_> {
         std::thread::sleep(Duration::from_millis(300));
         let stopped = Instant::now();
         self.cluster.stop(id)?;
-        if *program == self.settings.from && !has_a_way_back(program) {
+        if *program == self.settings.from && self.needs_go_back {
             let dir = self.cluster.data(id);
             shell::output(Command::new(&self.settings.to).arg("go-back").arg(dir))?;
         }
@@ -155,6 +157,7 @@ impl Upgrade<'_> {
             self.cluster
                 .defect(format!("{phase}, node {id}: {failed} operations failed until their deadline"));
         }
+        self.unknown += unknown as u64;
         self.histories.extend(histories);
         Ok(())
     }
@@ -168,16 +171,27 @@ impl Upgrade<'_> {
         )
     }
 
-    /// The newest version of a cluster that the later program knows, as a node that runs it says.
-    fn newest_version(&self) -> Result<u64, String> {
+    /// Checks that the version is not raised while only node 1 runs the later program, if that program knows a newer version.
+    fn raising_is_refused(&self) -> Result<(), String> {
         let status: Value = serde_json::from_str(&self.command(&["status", "--json"])?)
             .map_err(|error| format!("the status is no JSON: {error}"))?;
-        let nodes = status.as_array().into_iter().flatten();
-        let known = nodes.filter_map(|node| node["status"]["known_version"].as_u64()).max();
-        known.ok_or_else(|| "no node says which version it knows".to_owned())
+        let nodes = || status.as_array().into_iter().flatten();
+        let known = || nodes().map(|node| node["status"]["known_version"].as_u64());
+        let newest = known().flatten().max().ok_or("no node says which version it knows")?;
+        // Release 0.1.0 does not say it.
+        if known().all(|version| version == Some(newest)) {
+            println!("nothing to raise: both programs know version {newest}");
+            return Ok(());
+        }
+        match self.command(&["raise-version", "--to", &newest.to_string()]) {
+            Ok(said) => self.cluster.defect(format!("the version was raised beside earlier nodes: {said}")),
+            Err(refused) => println!("not raised yet: {}", refused.trim()),
+        }
+        Ok(())
     }
 
-    /// Raises the version, and checks that the earlier program then refuses to start and says why.
+    /// Raises the version as far as it goes, and checks that the earlier program refuses a directory that has not gone back, and
+    /// says why.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
         println!("{}", self.command(&["raise-version"])?.trim());
         // The next leader uses the additions of the new version.
@@ -212,6 +226,13 @@ impl Upgrade<'_> {
 
     /// Checks the histories, and the present data of every node.
     fn verdict(self) -> Result<bool, String> {
+        // A node that stops in order answers what it has accepted. But a client cannot know what became of a write that it sent
+        // just when the node closed the connection. That is rare: all stops of a run together may cost one for each client.
+        let (unknown, allowed) = (self.unknown, self.settings.clients);
+        if unknown > allowed {
+            self.cluster
+                .defect(format!("{unknown} writes had an unknown outcome, and at most {allowed} may"));
+        }
         let mut operations = verdict::read_histories(&self.histories)?;
         let members = self.cluster.members();
         let judged = judge(&self.cluster, &members, &mut operations, &self.settings.dir);
@@ -222,10 +243,9 @@ impl Upgrade<'_> {
     }
 }
 
-/// Whether a program has the command `go-back`. Release 0.1.0 does not, and opens a newer directory only after that
-/// command.
-fn has_a_way_back(program: &Path) -> bool {
-    shell::output(Command::new(program).args(["go-back", "--help"])).is_ok()
+/// The release of a program, in its own words.
+fn release(program: &Path) -> Result<String, String> {
+    shell::output(Command::new(program).arg("--version"))
 }
 
 fn host(address: &str) -> String {
