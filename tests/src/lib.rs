@@ -2,6 +2,7 @@
 //!
 //! - [`chaos`]: faults on real processes under load. `bin/chaos` runs it.
 //! - [`cluster`]: clusters in memory; [`brake`] holds up their state machines.
+//! - [`growth`]: memory, tasks and descriptors of real processes over time. `bin/growth` runs it.
 //! - [`planted`]: known defects planted into a copy of the workspace, to see which checks notice. `bin/planted` runs it.
 //! - [`upgrade`]: nodes of two releases in one cluster, replaced one by one under load. `bin/upgrade` runs it.
 //! - [`walk`]: README and guide, walked as a newcomer would. `bin/walk` does it from a fresh clone.
@@ -12,6 +13,7 @@
 pub mod brake;
 pub mod chaos;
 pub mod cluster;
+pub mod growth;
 pub mod planted;
 pub mod upgrade;
 pub mod walk;

@@ -1,0 +1,157 @@
+//! Watches whether real processes grow. Five nodes of `graph-partitions`, with sixteen groups, are idle for a while. Then they
+//! get requests that change their data but do not add to it.
+//!
+//! - `usage`: what a process holds, and what counts as growth.
+
+// Real processes need the real clock.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod usage;
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::chaos::net::Network;
+use crate::may_leave_out;
+use usage::{Trend, Usage};
+
+/// More than a partition has replicas, so that groups have other members than the cluster.
+const NODES: u64 = 5;
+
+/// How many vertices there are: some in every partition.
+const VERTICES: u64 = 200;
+
+/// How long the cluster may take to serve, and a node to answer.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The pause between two writes of a busy phase.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// The gauge for the tasks of a node's runtime.
+const TASKS: &str = "raft_runtime_tasks ";
+
+/// A process of `graph serve`. It ends when this is dropped.
+struct Node {
+    id: u64,
+    address: String,
+    data: PathBuf,
+    child: Child,
+}
+
+/// Runs the program `graph` in `dir`, idle for the first half of `duration` and busy for the second. Prints what each node
+/// holds, and returns whether none has grown.
+///
+/// # Errors
+/// If a node cannot be started or watched, or a request fails.
+pub fn run(graph: &Path, dir: &Path, duration: Duration) -> Result<bool, String> {
+    let network = Network::loopback(NODES)?;
+    let nodes: Vec<Node> =
+        (1..=NODES).map(|id| Node::start(graph, dir, &network, id)).collect::<Result<_, _>>()?;
+    let end = Instant::now() + PATIENCE;
+    for vertex in 0..VERTICES {
+        while let Err(error) = exercise(&nodes, vertex) {
+            if Instant::now() >= end {
+                return Err(format!("the cluster does not serve after {PATIENCE:?}: {error}"));
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+    if nodes[0].usage()?.tasks.is_none() {
+        may_leave_out("the tasks, which this program does not show")?;
+        println!("left out: the tasks, which this program does not show");
+    }
+    let idle = watch(&nodes, "idle", duration / 2, false)?;
+    Ok(watch(&nodes, "busy", duration / 2, true)? && idle)
+}
+
+/// Looks at every node once a second. Returns whether none has grown.
+fn watch(nodes: &[Node], phase: &str, duration: Duration, busy: bool) -> Result<bool, String> {
+    let mut trends: Vec<Trend> = nodes.iter().map(|_| Trend::default()).collect();
+    let (end, mut writes) = (Instant::now() + duration, 0);
+    while Instant::now() < end {
+        let next = Instant::now() + Duration::from_secs(1);
+        while Instant::now() < next {
+            if busy {
+                exercise(nodes, writes)?;
+                writes += 1;
+            }
+            std::thread::sleep(PAUSE);
+        }
+        for (node, trend) in nodes.iter().zip(&mut trends) {
+            trend.add(node.usage()?, writes);
+        }
+    }
+    let mut good = true;
+    for (node, trend) in nodes.iter().zip(trends) {
+        for change in trend.changes()? {
+            println!("{phase}, node {}: {change}", node.id);
+            good &= !change.is_growth();
+        }
+    }
+    println!("{phase}: {writes} writes and as many reads");
+    Ok(good)
+}
+
+/// Replaces a property of a vertex at one node, and reads it at the next.
+fn exercise(nodes: &[Node], number: u64) -> Result<(), String> {
+    let node = |offset| &nodes[((number + offset) % NODES) as usize];
+    let path = format!("/graph/v1/properties?vertex=v{}", number % VERTICES);
+    node(0).request("PUT", &path, &format!(r#"{{"number":"{number:012}"}}"#))?;
+    node(1).request("GET", &path, "").map(drop)
+}
+
+impl Node {
+    fn start(graph: &Path, dir: &Path, network: &Network, id: u64) -> Result<Self, String> {
+        let failed = |error| format!("{} cannot be started as node {id}: {error}", graph.display());
+        let cluster: Vec<String> = (1..=NODES).map(|id| format!("{id}={}", network.address(id))).collect();
+        let data = dir.join(format!("node-{id}"));
+        let child = Command::new(graph)
+            .args(["serve", "--id", &id.to_string(), "--cluster", &cluster.join(","), "--data"])
+            .arg(&data)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::create(data.with_extension("log")).map_err(failed)?)
+            .spawn()
+            .map_err(failed)?;
+        Ok(Self { id, address: network.address(id), data, child })
+    }
+
+    fn usage(&self) -> Result<Usage, String> {
+        let usage = Usage::of(self.child.id(), &self.data);
+        let usage = usage.map_err(|error| format!("node {} cannot be watched: {error}", self.id))?;
+        let metrics = self.request("GET", "/node/v1/metrics", "")?;
+        Ok(Usage { tasks: metrics.lines().find_map(|line| line.strip_prefix(TASKS)?.parse().ok()), ..usage })
+    }
+
+    /// The answer to a request, on a connection of its own: what a connection leaves behind must show too.
+    fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
+        let exchange = || {
+            let mut stream = TcpStream::connect(&self.address)?;
+            stream.set_read_timeout(Some(PATIENCE))?;
+            let (host, length) = (&self.address, body.len());
+            let request = format!(
+                "{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\ncontent-type: application/json\r\n\
+                 content-length: {length}\r\n\r\n{body}"
+            );
+            stream.write_all(request.as_bytes())?;
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).map(|_| answer)
+        };
+        match exchange() {
+            Ok(answer) if answer.starts_with("HTTP/1.1 200") => Ok(answer),
+            Ok(answer) => Err(format!("node {} answers {method} {path} with {answer:?}", self.id)),
+            Err(error) => Err(format!("node {} does not answer {method} {path}: {error}", self.id)),
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.child.kill(); // It may be gone already.
+        let _ = self.child.wait();
+    }
+}
