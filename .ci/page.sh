@@ -4,9 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-command -v chromedriver >/dev/null && command -v chromium >/dev/null ||
-    { echo "page: there is no chromium with its driver: left out"; exit 0; }
-
 program=${CARGO_TARGET_DIR:-target}/debug/raft-kv
 dir=$(mktemp -d)
 base=$((20000 + RANDOM % 10000))

@@ -1,0 +1,53 @@
+# What `.ci/run` and `.ci/long` have in common. A stage is a function: that of `full-disk` is `stage_full_disk`.
+# shellcheck shell=bash
+
+# The compiler's setting from .cargo/config.toml, also for the packages that some stages build outside this repository.
+MALLOC_CONF=${MALLOC_CONF:-$(sed -n 's/^MALLOC_CONF = "\(.*\)"$/\1/p' .cargo/config.toml)}
+export MALLOC_CONF
+
+# shellcheck disable=SC2034 # The stages use it.
+programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
+not_checked=()
+
+took() {
+    echo "$(($1 / 60)) min $(($1 % 60)) s"
+}
+
+# Runs the stages with these names, and prints the time of each.
+stages() {
+    local name start
+    for name; do
+        declare -F "stage_${name//-/_}" >/dev/null && continue
+        echo "there is no stage $name; there are: $(compgen -A function stage_ | sed 's/^stage_//; s/_/-/g' | xargs)"
+        exit 2
+    done
+    for name; do
+        start=$SECONDS
+        echo "== $name"
+        "stage_${name//-/_}"
+        echo "== $name: $(took $((SECONDS - start)))"
+    done
+}
+
+# Notes that $1 cannot be checked on this machine, because $2. CI must check everything, so there it is a failure.
+left_out() {
+    if [ "${CI-}" = true ]; then
+        echo "$1 cannot be checked: $2. With CI=true, nothing may be left out."
+        exit 1
+    fi
+    echo "left out: $1, because $2"
+    not_checked+=("$1")
+}
+
+# The last line of a run.
+summary() {
+    echo "== all: $(took $SECONDS)${not_checked[*]:+; left out: ${not_checked[*]}}"
+}
+
+# Installs the Debian package $2 unless the program $1 is there.
+need() {
+    command -v "$1" >/dev/null && return
+    [ -n "${lists_are_new-}" ] || apt-get update -qq || return
+    lists_are_new=1
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$2" >/dev/null
+}
