@@ -132,6 +132,9 @@ async fn check_groups(look: impl AsyncFn() -> Result<GroupsHealth, String>) -> R
         let before = std::mem::replace(&mut health, look().await?).leaderless;
         health.leaderless.retain(|group| before.binary_search(group).is_ok());
     }
+    for id in &health.silent {
+        eprintln!("warning: node {id} does not answer; groups that only it has are not known");
+    }
     let faults = health.faults();
     if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
 }

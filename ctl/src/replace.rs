@@ -21,10 +21,10 @@ pub(crate) const ABOUT: &str = "Let a node come back with a new store";
 pub(crate) const DETAILS: &str = "\
     For a node whose directory was set back to an older copy, is damaged, or is lost. The cluster and all groups remove the old \
     store. The node moves its old files into a subdirectory, and joins again. If it does not run, start it afterwards on a new \
-    directory, with its old command line.\n\n\
+    directory, with --join and the address of a member.\n\n\
     A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
     then, because the cluster forgets its address.\n\n\
-    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy.";
+    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy. Groups that only a silent node has are not known: keep its old directory.";
 
 /// The pause before the members are asked again whether the node is back.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -119,8 +119,9 @@ fn describe(id: u64, Shown { replacement, member }: &Shown) -> String {
             "is removed, and asks to join with a new store; `status` shows what it waits for"
         }
         _ => {
-            "is no member now. Start it on a new directory, and it joins. If it runs or has its old directory, start it and \
-             repeat this command with its address among the endpoints"
+            "is no member, and was not told to join. Start it on a new directory, with --join and the address of a member: a list \
+             that names only itself would form a second cluster. Keep its old directory, which may have the only copy of a group; \
+             if so, start it there and run `member add ADDRESS`"
         }
     };
     let groups = match replacement.groups.len() {

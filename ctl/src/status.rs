@@ -87,7 +87,7 @@ pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
         }
     }
     if clusters.len() < 2 {
-        return Ok(());
+        return no_twins(found);
     }
     let each: Vec<String> =
         clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
@@ -97,6 +97,26 @@ pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
         clusters.len(),
         each.join("; ")
     )))
+}
+
+/// Fails if two leaders do not have each other's stores as members. A list of one node forms a cluster with the same id each time.
+fn no_twins(found: &[Found]) -> Result<(), Failure> {
+    let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
+    let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();
+    let knows = |one: &NodeStatus, other: &NodeStatus| {
+        one.store_id == other.store_id
+            || one.members.iter().any(|member| member.store_id.as_ref() == Some(&other.store_id))
+    };
+    for (first, one) in &leaders {
+        if let Some((second, _)) = leaders.iter().find(|(_, other)| !knows(one, other) && !knows(other, one))
+        {
+            return Err(Failure::error(format!(
+                "{first} and {second} lead 2 different clusters with the same id: one was formed again on a new directory. Stop \
+                 that node, keep its directory for the writes that it has taken, and start it on a new one with --join"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Shows the table every second. A node that does not answer within a second counts as down.
@@ -163,6 +183,18 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[test]
+    fn two_leaders_are_of_one_cluster_only_if_one_knows_the_store_of_the_other() {
+        let leader = |store: &str, known: &str| -> Found {
+            let member =
+                openraft_node::MemberStatus { store_id: Some(known.to_owned()), ..Default::default() };
+            let (role, store_id) = ("leader".to_owned(), store.to_owned());
+            (store.to_owned(), Ok(NodeStatus { role, store_id, members: vec![member], ..Default::default() }))
+        };
+        assert_eq!(one_cluster(&[leader("a", "b"), leader("b", "b")]), Ok(()));
+        assert!(one_cluster(&[leader("a", "a"), leader("b", "b")]).is_err());
+    }
 
     #[tokio::test]
     async fn what_comes_at_once_is_in_order_and_nothing_waits_for_what_comes_late() {

@@ -360,6 +360,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 details: Arc::new(Map::new),
                 forwarder: inner.forwarder.clone(),
                 rejoining: inner.rejoining.clone(),
+                removing: tokio::sync::Mutex::new(()),
                 stop: inner.stop.clone(),
                 open: Mutex::new(None),
                 group: Some(OfGroup { number: group, node: self.downgrade() }),

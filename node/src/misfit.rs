@@ -67,6 +67,15 @@ pub(crate) fn advice<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, group: Option<
     Some(unfit.advice(metrics.id, &place, votes_alone(metrics)))
 }
 
+/// Why a node that votes alone takes no writes, if another leader knows it on another store: it has formed its cluster a second time.
+pub(crate) fn of_a_twin<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<String> {
+    (metrics.misfit == Some(Misfit::OtherStore) && votes_alone(metrics)).then(|| {
+        "it has formed a cluster of its own on a new directory, and the first one still runs. Stop it, keep this directory, and \
+         let it join on a new one"
+            .to_owned()
+    })
+}
+
 pub(crate) fn votes_alone<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
     metrics.membership.membership.voter_ids().into_iter().eq([metrics.id])
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use openraft_engine::{BasicNode, MembershipChange};
+use tokio::sync::MutexGuard;
 
 use crate::census::{CENSUS_WITHIN, named};
 use crate::order::{Order, removal};
@@ -50,28 +51,27 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// If the future is dropped, the node may still be removed.
     pub async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
         let change = removal(how.id);
-        if !how.despite_groups {
-            self.check_groups(&change).await?;
-        }
+        let _turn = if how.despite_groups { None } else { self.check_groups(&change).await? };
         self.order(if how.force { Order::ForceChange(change) } else { Order::Change(change) }).await
     }
 
-    /// Refuses a change of the cluster that removes a node which a group needs.
+    /// Refuses a change of the cluster that removes a node which a group needs. Keep the result until the change is done.
     pub(crate) async fn check_groups(
         &self,
         change: &MembershipChange<u64, BasicNode>,
-    ) -> Result<(), WriteError> {
+    ) -> Result<Option<MutexGuard<'_, ()>>, WriteError> {
         let members: BTreeSet<u64> =
             self.raft().metrics().borrow().membership.membership.nodes().keys().copied().collect();
         let mut staying = members.clone();
         apply(change, &mut staying);
         let leaving = &members - &staying;
         if leaving.is_empty() || self.inner.group.is_some() {
-            return Ok(());
+            return Ok(None);
         }
+        let turn = self.inner.removing.lock().await;
         let endangered = self.census(None, CENSUS_WITHIN).await.endangered_by(&leaving);
         if endangered.is_empty() {
-            return Ok(());
+            return Ok(Some(turn));
         }
         Err(WriteError::Refused {
             reason: format!(

@@ -100,7 +100,7 @@ fn plan(census: &Census, id: u64) -> Result<Plan, String> {
         if !endangered.is_empty() {
             return Err(format!(
                 "without node {id}, {} would have no copy, or no majority of voters that answer. Start the other voters. If they \
-                 are lost, keep all directories, and see `raftctl recover`",
+                 are lost, or the group has fewer than three, keep all directories, and see `raftctl recover`",
                 named("group", &endangered)
             ));
         }
@@ -181,6 +181,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     async fn replace(&self, id: u64, address: Option<String>) -> Result<Replacement, WriteError> {
+        let turn = self.inner.removing.lock().await;
         let up_to_date = self.confirm_read(Consistency::Linearizable).await;
         let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
         if let Some(reason) = self.why_no_member() {
@@ -192,6 +193,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             self.remove(Removal { despite_groups: true, ..Removal::of(id) }).await?;
             tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
         }
+        drop(turn);
         let address = census.members.get(&id).map(|(_, known)| known.clone()).or(address);
         let node = match plan.tell.zip(address) {
             Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,

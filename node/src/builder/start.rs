@@ -219,6 +219,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
                 details: self.details,
                 forwarder: Forwarder::new(env.clone(), dialer, self.token.clone()),
                 rejoining,
+                removing: tokio::sync::Mutex::new(()),
                 stop,
                 open: Mutex::new(Some(Open {
                     identity: identity.clone(),
