@@ -7,7 +7,7 @@ use tokio::sync::MutexGuard;
 
 use crate::census::{CENSUS_WITHIN, named};
 use crate::order::{Order, removal};
-use crate::{NodeTypeConfig, RaftNode, WriteError};
+use crate::{Consistency, NodeTypeConfig, RaftNode, WriteError};
 
 /// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         if leaving.is_empty() || self.inner.group.is_some() {
             return Ok(None);
         }
-        let turn = self.inner.removing.lock().await;
+        let turn = match self.inner.removing.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                let turn = self.inner.removing.lock().await;
+                // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
+                let _ = self.confirm_read(Consistency::Linearizable).await;
+                turn
+            }
+        };
         let endangered = self.census(None, CENSUS_WITHIN).await.endangered_by(&leaving);
         if endangered.is_empty() {
             return Ok(Some(turn));

@@ -178,3 +178,18 @@ async fn a_removal_that_would_take_the_majority_of_a_group_is_refused_unless_the
     assert_eq!(removed.status, 200, "{}", removed.json());
     end(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_two_removals_at_once_the_second_sees_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, nodes) = with_a_group(dir.path()).await;
+    let removed = tokio::join!(nodes[0].remove_member(2), nodes[0].remove_member(3));
+    assert!(
+        matches!(
+            removed,
+            (Ok(()), Err(WriteError::Refused { .. })) | (Err(WriteError::Refused { .. }), Ok(()))
+        ),
+        "{removed:?}"
+    );
+    end(nodes).await;
+}
