@@ -73,6 +73,8 @@ async fn a_snapshot_with_a_damaged_description_is_lost_and_the_next_one_is_whole
     for number in 1..4 {
         open(dir.path()).snapshots(9).write(meta(number), vec![1; 50_000].into()).await.unwrap();
     }
+    // An opening waits until the snapshot before the last one is removed.
+    drop(open(dir.path()));
     flip(dir.path(), |len| len - 20);
     let store = open(dir.path());
     assert!(store.snapshots(9).current().is_none());
