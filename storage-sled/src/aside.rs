@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, System};
 use crate::error::OpenError;
-use crate::files;
 use crate::lock::Lock;
 use crate::marker::{self, LOCK_FILE};
+use crate::{evidence, files};
 
 const PREFIX: &str = "set-aside-";
 const UNFINISHED: &str = ".part";
@@ -56,20 +56,40 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Ope
 
 fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
     // The marker goes first: without it, earlier releases refuse what is left.
-    let (marker, others): (Vec<_>, Vec<_>) =
-        files::of_store(dir)?.into_iter().partition(|path| path.ends_with(marker::FILE));
-    for paths in [marker, others] {
-        for path in paths {
-            disk.rename(&path, &part.join(path.file_name().unwrap_or_default()))?;
-        }
-        disk.sync_dir(part)?;
-        disk.sync_dir(dir)?;
-    }
+    move_all(disk, dir, files::of_store(dir)?, marker::FILE, part)?;
     let aside = part.with_extension("");
     disk.rename(part, &aside)?;
     disk.sync_dir(dir)?;
     tracing::info!(dir = %dir.display(), to = %aside.display(), "the store was set aside");
     Ok(aside)
+}
+
+/// Moves what is left of a lost database into a new subdirectory `set-aside-database-N`. `dir` must be locked.
+///
+/// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a subdirectory of its own.
+pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{PREFIX}database-{number}")));
+    let aside = places.find(|place| !place.exists()).expect("no directory has so many entries");
+    let of_database = |name: &str| files::is_of_sled(name) || [files::BLOBS, evidence::FILE].contains(&name);
+    let moved = files::list(dir, of_database).and_then(|paths| {
+        disk.create_dir(&aside)?;
+        move_all(disk, dir, paths, files::DB, &aside)
+    });
+    tracing::warn!(dir = %dir.display(), to = %aside.display(), "the lost database is set aside");
+    moved.map_err(|e| failed(dir, e))
+}
+
+/// Moves `paths` from `dir` to `to`, durably. The one with the name `first` has left before any other.
+fn move_all(disk: &dyn Disk, dir: &Path, paths: Vec<PathBuf>, first: &str, to: &Path) -> io::Result<()> {
+    let (first, others): (Vec<_>, Vec<_>) = paths.into_iter().partition(|path| path.ends_with(first));
+    for paths in [first, others] {
+        for path in paths {
+            disk.rename(&path, &to.join(path.file_name().unwrap_or_default()))?;
+        }
+        disk.sync_dir(to)?;
+        disk.sync_dir(dir)?;
+    }
+    Ok(())
 }
 
 fn number(name: &str) -> Option<u32> {

@@ -65,6 +65,12 @@ impl Database {
         Ok(Self { dir: dir.to_owned(), db: Some(open_sled(dir, copy.path(), sizes)?), barrier: None })
     }
 
+    /// Opens a private, empty database for the store in `dir`. It counts as a copy.
+    pub(crate) fn open_empty(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
+        let place = files::temporary(dir, 2 * sizes.segment_bytes as u64)?;
+        Ok(Self { dir: dir.to_owned(), db: Some(open_sled(dir, place.path(), sizes)?), barrier: None })
+    }
+
     pub(crate) fn is_copy(&self) -> bool {
         self.barrier.is_none()
     }

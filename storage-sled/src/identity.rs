@@ -35,7 +35,12 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     pub(crate) fn create(dir: &Path, db: &sled::Db, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
         let value = format::seal_value(format::IDENTITY, &new);
         db.insert(format::IDENTITY, value).map_err(|e| damaged(dir, &e))?;
-        Ok(Self { base: new, cluster_id: Mutex::new(None), peers: Mutex::new(BTreeMap::new()) })
+        Ok(Self::unrecorded(new))
+    }
+
+    /// An identity for which neither a cluster nor a peer is recorded.
+    pub(crate) fn unrecorded(base: Identity<C::NodeId>) -> Self {
+        Self { base, cluster_id: Mutex::new(None), peers: Mutex::new(BTreeMap::new()) }
     }
 
     pub(crate) fn replica(&self) -> ReplicaOf<C> {

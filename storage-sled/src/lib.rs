@@ -18,7 +18,7 @@
 //! - `disk`: changes of files as a trait, and the real ones.
 //! - `database`: sled, in place or from a copy.
 //! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is behind.
-//! - `recovery`: turns the directory of one node into a new cluster.
+//! - `recovery`: turns the directory of one node into a new cluster. `salvage`: what takes the place of a lost database.
 //! - `groups`: what is stored of each group of a node that has several, a [`GroupStore`](openraft_adapters::GroupStore).
 //! - `logs`: opens the segments, and moves the logs of earlier releases into them.
 //! - `snapshot_dir`, `snapshot_file`: the files of the snapshots, and their format. `snapshot_io` writes and reads them.
@@ -65,6 +65,7 @@ mod owner;
 mod queue;
 mod record;
 mod recovery;
+mod salvage;
 mod shared;
 mod snapshot;
 mod snapshot_dir;

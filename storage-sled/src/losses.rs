@@ -1,15 +1,49 @@
 //! What an opening finds missing in a directory, beyond what the log store notices itself. A store with such a loss is set back.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use openraft_adapters::{RaftLogStorage, RaftTypeConfig, ReplicaOf};
 use openraft_log_store::LogStore;
 
+use crate::database::Database;
 use crate::error::OpenError;
 use crate::evidence::{self, Latest};
-use crate::format;
+use crate::format::{self, Damage};
 use crate::snapshot_dir::Snapshots;
 use crate::tally::Tally;
+
+/// Returns the database that was `opened`, or else why it is lost: sled cannot open it, or cannot read what every start needs.
+pub(crate) fn of_whole_database(
+    opened: Result<Database, OpenError>,
+) -> Result<Result<Database, String>, OpenError> {
+    match opened {
+        Ok(db) => {
+            let read = catch_unwind(AssertUnwindSafe(|| read_essentials(&db)));
+            Ok(read
+                .unwrap_or_else(|_| Err("sled panicked while it read its database".to_owned()))
+                .map(|()| db))
+        }
+        Err(OpenError::Damaged { what, .. }) => Ok(Err(what)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Nothing is decoded: a value that is whole, but of other types or of a newer release, is not lost.
+fn read_essentials(db: &sled::Db) -> Result<(), String> {
+    let unreadable = |error: sled::Error| format!("its database: {error}");
+    let check = |key: &[u8], value: &[u8]| match format::unseal(key, value) {
+        Ok(_) | Err(Damage::Newer(_)) => Ok(()),
+        Err(damage) => Err(format!("its identity: {damage}")),
+    };
+    let identity = db.get(format::IDENTITY).map_err(unreadable)?;
+    check(format::IDENTITY, &identity.ok_or("its identity: it is missing from the database")?)?;
+    for peer in db.scan_prefix(format::peer_prefix()) {
+        let (key, value) = peer.map_err(unreadable)?;
+        check(&key, &value)?;
+    }
+    db.scan_prefix(format::group_prefix()).try_for_each(|record| record.map(drop)).map_err(unreadable)
+}
 
 /// Compares the database of a directory that has evidence with it. Returns the evidence, or else the loss.
 pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, String>, OpenError> {

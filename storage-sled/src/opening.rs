@@ -24,13 +24,14 @@ use crate::evidence::{self, Latest};
 use crate::identity::IdentityState;
 use crate::lock::Lock;
 use crate::marker::{EVIDENCE, Marker, SEGMENTS, SNAPSHOT_FILES, Stage};
+use crate::salvage::Salvage;
 use crate::shared::{Frozen, Limits, SharedStore};
 use crate::snapshot::Registry;
 use crate::snapshot_dir::{self, Snapshots};
 use crate::store::{Handle, SledStore};
 use crate::tally::Tally;
 use crate::writer::{self, Writer};
-use crate::{files, logs, losses, old_logs, old_snapshots, owner};
+use crate::{aside, files, logs, losses, old_logs, old_snapshots, owner};
 
 /// Who opens the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,13 +70,9 @@ impl Opening {
         new: Option<Identity<C::NodeId>>,
     ) -> Result<Arc<SledStore<C>>, OpenError> {
         let (dir, created) = (self.dir.as_path(), new.is_some());
-        let db = self.open_database()?;
-        let identity = match new {
-            Some(identity) => IdentityState::create(dir, &db, identity)?,
-            None => IdentityState::load(dir, &db, &self.marker)?,
-        };
         let mut found = Vec::new();
-        let has_evidence = !created && self.marker.format >= EVIDENCE;
+        let (db, identity) = self.open_with_identity::<C>(new, &mut found)?;
+        let has_evidence = !created && found.is_empty() && self.marker.format >= EVIDENCE;
         let compared = has_evidence.then(|| losses::of_database(dir, &db)).transpose()?;
         let evidence = compared.and_then(|compared| compared.map_err(|loss| found.push(loss)).ok());
 
@@ -121,6 +118,66 @@ impl Opening {
 
     fn room_needed(&self) -> u64 {
         Limits::of_segment(self.marker.segment_size).room_needed()
+    }
+
+    fn open_with_identity<C: RaftTypeConfig>(
+        &self,
+        new: Option<Identity<C::NodeId>>,
+        found: &mut Vec<String>,
+    ) -> Result<(Database, IdentityState<C>), OpenError> {
+        let dir = self.dir.as_path();
+        let db = if new.is_some() || self.marker.format < SNAPSHOT_FILES {
+            self.open_database()?
+        } else {
+            match self.open_unless_lost()? {
+                Ok(db) => db,
+                Err(cause) => return self.replace_database(&cause, found),
+            }
+        };
+        let identity = match new {
+            Some(identity) => IdentityState::create(dir, &db, identity)?,
+            None => IdentityState::load(dir, &db, &self.marker)?,
+        };
+        Ok((db, identity))
+    }
+
+    /// Returns the database, or else why it is lost.
+    fn open_unless_lost(&self) -> Result<Result<Database, String>, OpenError> {
+        if self.opener == Opener::Tool {
+            // sled overwrites what it cannot read. A copy is tried first, so that a lost database is set aside as it was found.
+            let copy = database::check_present(&self.dir)
+                .and_then(|()| Database::open_copy(&self.dir, self.sizes()));
+            if let Ok(Err(cause)) = losses::of_whole_database(copy) {
+                return Ok(Err(cause));
+            }
+        }
+        losses::of_whole_database(self.open_database())
+    }
+
+    /// Gives a tool an empty database in the place of a lost one.
+    fn replace_database<C: RaftTypeConfig>(
+        &self,
+        cause: &str,
+        found: &mut Vec<String>,
+    ) -> Result<(Database, IdentityState<C>), OpenError> {
+        let dir = self.dir.as_path();
+        if matches!(self.opener, Opener::Node | Opener::GoingBack) {
+            let way_out = "if the node has no peers, `raftctl recover DIR` makes a new cluster from its log and snapshots";
+            return Err(OpenError::damaged(dir, format!("{cause}; {way_out}")));
+        }
+        let salvage = Salvage::<C>::read(&self.disk, dir, &self.marker, cause)?;
+        let db = if self.opener == Opener::Reader {
+            Database::open_empty(dir, self.sizes())?
+        } else {
+            aside::set_database_aside(&*self.disk, dir)?;
+            files::create_data_files(&*self.disk, dir)?;
+            Database::open(&*self.disk, dir, self.sizes())?
+        };
+        salvage.record_removed(dir, &db)?;
+        found.push(format!(
+            "the database is lost, with the id of the cluster, the records of the groups and the notes of the application ({cause})"
+        ));
+        Ok((db, IdentityState::unrecorded(salvage.identity)))
     }
 
     fn open_database(&self) -> Result<Database, OpenError> {

@@ -77,6 +77,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     pub async fn found_new_cluster(&self, node: C::Node) -> Result<Identity<C::NodeId>, StorageError> {
         let (records, is_set_back) = (GroupStore::records(self)?, self.is_set_back());
         let groups = self.groups_to_recover(&records).await?;
+        for (group, record) in &records {
+            // If the recovery is cut short, a database that is lost does not keep this record.
+            if is_set_back && record.stage == GroupStage::Removed && !groups.contains(group) {
+                GroupStore::clear(self, *group).await?;
+            }
+        }
         let next = self.begin_recovery().await?;
         let old = self.identity();
         let me = ReplicaOf::<C> { store_id: next.store_id, ..old.replica };

@@ -142,6 +142,10 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
     /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on it meanwhile.
     ///
+    /// Unlike a node, a tool opens a directory whose database is lost, if its logs and snapshots are in files. The store is then
+    /// [set back](Self::is_set_back), and has no cluster id and no notes. sled's files are moved into a subdirectory
+    /// `set-aside-database-N`. The new database counts only once [`found_new_cluster`](Self::found_new_cluster) has finished.
+    ///
     /// Blocks as [`open`](Self::open) does.
     ///
     /// # Errors

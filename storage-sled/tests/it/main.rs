@@ -19,6 +19,7 @@ mod full_disk;
 mod groups;
 mod identity;
 mod kill;
+mod lost_database;
 mod opening;
 mod reading;
 mod recovery;

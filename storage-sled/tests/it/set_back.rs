@@ -27,7 +27,7 @@ async fn lead(store: &SledStore<T>, group: u64) {
 }
 
 /// A node that has created the group 7, left it, and created the group 8. The second directory is a copy from before it left.
-async fn history() -> (TempDir, TempDir) {
+pub(crate) async fn history() -> (TempDir, TempDir) {
     let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = open(dir.path());
     store.record_cluster(ClusterId(4)).await.unwrap();
@@ -83,6 +83,9 @@ async fn no_changed_bit_and_no_cut_of_db_loses_a_record_unnoticed() {
                 }
                 Err(error) => {
                     assert!(error.to_string().contains("move the directory aside"), "byte {at}: {error}");
+                    let store = SledStore::<T>::open_existing(dir.path()).unwrap();
+                    store.found_new_cluster(BasicNode::new("new:1")).await.unwrap();
+                    assert_eq!(Vec::from_iter(store.records().unwrap().into_keys()), [8], "byte {at}");
                     refused += 1;
                 }
             }
