@@ -45,7 +45,7 @@ pub struct Examination {
     pub cluster: String,
     /// The id of the store, which the cluster knows.
     pub store_id: String,
-    /// The id of the cluster; `None` if the node was in none yet.
+    /// The id of the cluster; `None` if the node was in none yet, or its database has lost the id.
     pub cluster_id: Option<String>,
     /// Its groups. The group 0 belongs to the cluster as a whole.
     pub groups: Vec<GroupExamination>,

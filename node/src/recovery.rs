@@ -176,8 +176,12 @@ impl Survivor {
     async fn ask(&self, member: &MemberStatus) -> Option<String> {
         let MemberStatus { id, address, store_id, .. } = member;
         let is_of_old_cluster = |status: &NodeStatus| {
-            Some(&status.store_id) == store_id.as_ref()
-                || (status.cluster_id.is_some() && status.cluster_id == self.examination.cluster_id)
+            let is_same = if self.examination.has_lost_cluster_id() {
+                status.cluster == self.examination.cluster
+            } else {
+                status.cluster_id == self.examination.cluster_id
+            };
+            Some(&status.store_id) == store_id.as_ref() || (status.cluster_id.is_some() && is_same)
         };
         match whois(address, &Dialer::new(None, whois::WITHIN), None).await {
             Found::Node(status) if is_of_old_cluster(&status) => {

@@ -25,7 +25,11 @@ pub(crate) async fn examine(
     record: Option<&GroupRecord<BasicNode>>,
 ) -> GroupExamination {
     // The records of a store that is set back may be old: the node may have joined the group again since it has left it.
-    let is_in_doubt = |record: &GroupRecord<_>| store.is_set_back() && record.stage == GroupStage::Removed;
+    // Then it has a log.
+    let is_in_doubt = |record: &GroupRecord<_>| {
+        let has_log = || store.groups().is_ok_and(|groups| groups.contains(&group));
+        store.is_set_back() && record.stage == GroupStage::Removed && has_log()
+    };
     let mut found = GroupExamination {
         group,
         group_id: record.and_then(|record| record.group_id).map(|id| id.to_string()),

@@ -69,8 +69,13 @@ impl Comparison {
     pub(super) fn of_examined(found: &[&Examination]) -> Self {
         if let Some([one, other]) = found.array_windows().find(|[one, other]| !one.is_of_same_cluster(other))
         {
+            let verdict = if one.has_lost_cluster_id() || other.has_lost_cluster_id() {
+                "may belong to different clusters: the id is lost, and neither knows the other as a member"
+            } else {
+                "belong to different clusters"
+            };
             let (one, other) = (one.dir.display(), other.dir.display());
-            return Self::apart(found, format!("{one} and {other} belong to different clusters"));
+            return Self::apart(found, format!("{one} and {other} {verdict}"));
         }
         let numbers: BTreeSet<_> =
             found.iter().flat_map(|one| &one.groups).map(|group| group.group).collect();

@@ -238,8 +238,21 @@ impl Kept {
 }
 
 impl Examination {
+    /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to one cluster.
     pub(super) fn is_of_same_cluster(&self, other: &Self) -> bool {
+        if self.has_lost_cluster_id() || other.has_lost_cluster_id() {
+            return self.cluster == other.cluster && (self.has_member(other) || other.has_member(self));
+        }
         (&self.cluster, &self.cluster_id) == (&other.cluster, &other.cluster_id)
+    }
+
+    pub(super) fn has_lost_cluster_id(&self) -> bool {
+        self.cluster_id.is_none() && !self.damage.is_empty()
+    }
+
+    fn has_member(&self, other: &Self) -> bool {
+        let mut members = self.group(GROUP).into_iter().flat_map(|group| &group.members);
+        members.any(|member| member.store_id.as_ref() == Some(&other.store_id))
     }
 }
 

@@ -197,6 +197,23 @@ fn directories_of_different_clusters_are_not_compared() {
 }
 
 #[test]
+fn a_directory_that_has_lost_the_id_of_its_cluster_is_compared_with_its_members_only() {
+    let lost = |name, last| Examination {
+        cluster_id: None,
+        damage: vec!["the database is lost".to_owned()],
+        ..dir(name, [log(0, last)])
+    };
+    let mut member = dir("b", [log(0, 9)]);
+    member.groups[0].members[0].store_id = Some("a".to_owned());
+    assert_eq!(Comparison::of_examined(&[&lost("a", 20), &member]).best, Some(0));
+    assert_eq!(Comparison::of_examined(&[&member, &lost("a", 5)]).best, Some(0));
+    for stranger in [dir("c", [log(0, 9)]), lost("c", 9)] {
+        let found = Comparison::of_examined(&[&lost("a", 20), &stranger]);
+        assert!(found.incomparable.unwrap().contains("may belong to different clusters"));
+    }
+}
+
+#[test]
 fn groups_in_which_the_node_was_still_catching_up_are_named() {
     let learner = GroupExamination { members: Vec::new(), ..log(7, 2) };
     let admitted = GroupExamination { group: 8, ..GroupExamination::default() };

@@ -129,6 +129,23 @@ async fn the_only_voter_goes_on_with_a_log_that_became_shorter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_goes_on_without_its_database() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path();
+    written(dir, true).await;
+    // All that is left of a group whose removal was cut short.
+    let snapshot = contents(&dir.join("snapshots")).into_values().next().unwrap();
+    fs::write(dir.join("snapshots/7-1"), snapshot).unwrap();
+    fs::write(dir.join("db"), "").unwrap();
+    let found = Examination::read(dir).await.unwrap();
+    assert!(found.cluster_id.is_none() && found.damage[0].contains("the database is lost"), "{found:?}");
+    let (said, _) = recover(dir, &[]).await;
+    assert!(said.contains("group 7: it is given up, because this node has left it"), "{said}");
+    assert_eq!(Examination::read(dir).await.unwrap().groups.len(), 1);
+    assert_eq!(words_served(dir).await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_snapshot_and_a_damaged_entry_are_taken_from_another_directory() {
     let root = tempfile::tempdir().unwrap();
     let [dir, source, foreign] = ["damaged", "source", "foreign"].map(|name| root.path().join(name));
