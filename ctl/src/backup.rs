@@ -1,21 +1,29 @@
 //! `backup` and `restore`: the whole state in one file, and a new cluster from it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use futures::future::join_all;
 use http::Method;
 use openraft_node::Backup;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::download::download_checked;
 use crate::exit::Failure;
+use crate::groups::groups_of;
 use crate::http::Call;
-use crate::options::{BackupOptions, RestoreOptions};
+use crate::options::{BackupOptions, ClusterOptions, RestoreOptions};
 use crate::progress::Progress;
 use crate::wire;
 
+/// How long an endpoint may take to list its groups.
+const GROUPS_WITHIN: Duration = Duration::from_secs(2);
+
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
+    refuse_groups(&options.cluster).await?;
     let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
     let call = Call::new(Method::GET, path);
     let written = download_checked(&options.cluster, &call, Some(&options.file), |new| {
@@ -24,6 +32,25 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
     options.output.show(&Found::of(&backup), describe(&backup))
+}
+
+/// Fails if an endpoint has groups. A node of release 0.2.0 would give a backup without them.
+async fn refuse_groups(cluster: &ClusterOptions) -> Result<(), Failure> {
+    let client = cluster.client()?;
+    let asked =
+        client.endpoints().iter().map(|endpoint| timeout(GROUPS_WITHIN, groups_of(&client, endpoint)));
+    for (endpoint, answer) in client.endpoints().iter().zip(join_all(asked).await) {
+        if let Ok(Ok(groups)) = answer
+            && let Some(first) = groups.first()
+        {
+            return Err(Failure::error(format!(
+                "the cluster has groups ({endpoint} has the group {}), and a backup has only the group 0: docs/backup.md says \
+                 how to copy the directories instead",
+                first.group
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The only node of a new cluster, which was restored.

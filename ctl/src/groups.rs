@@ -51,7 +51,7 @@ pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
     if silent.is_empty() { Ok(()) } else { Err(Failure::error(silent.join("; "))) }
 }
 
-async fn groups_of(client: &Client, endpoint: &str) -> Result<Vec<GroupInfo>, String> {
+pub(crate) async fn groups_of(client: &Client, endpoint: &str) -> Result<Vec<GroupInfo>, String> {
     let answer = client.ask(endpoint, &Call::new(Method::GET, GROUPS_PATH)).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if !answer.status.is_success() {

@@ -103,9 +103,10 @@ pub struct RecoverOptions {
     /// With --new-cluster: another directory that is left, from which damaged entries and snapshots are taken. It is only read.
     #[arg(long, value_name = "DIR", requires = "new_cluster")]
     pub(crate) fill_from: Vec<PathBuf>,
-    /// The program keeps its snapshots outside the store, so it is no damage if there are none.
-    #[arg(long)]
-    pub(crate) own_snapshots: bool,
+    /// Whether the program keeps its snapshots outside the store, so that it is no damage if there are none. By default,
+    /// --new-cluster assumes this of a directory without any snapshot.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) own_snapshots: Option<bool>,
 }
 
 /// The options of `groups`.

@@ -19,6 +19,10 @@ use crate::progress::Progress;
 /// The page that leads an operator through it.
 pub const PAGE: &str = "docs/recovery.md";
 
+const OWN_SNAPSHOTS: &str = "\
+    The directory has no snapshot, so the program must keep its own. If it does not, the node\n\
+    will not start: recover another directory then.\n";
+
 /// Shows the directories, or makes a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
     match (options.new_cluster, &options.dirs[..]) {
@@ -34,7 +38,7 @@ pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failu
 async fn open(dir: &Path, options: &RecoverOptions) -> Result<Survivor, Failure> {
     let _progress = Progress::begin(format_args!("reading {}", dir.display()));
     let survivor = Survivor::open(dir).await.map_err(failure)?;
-    Ok(if options.own_snapshots { survivor.with_own_snapshots() } else { survivor })
+    Ok(if options.own_snapshots == Some(true) { survivor.with_own_snapshots() } else { survivor })
 }
 
 fn failure(error: RecoveryError) -> Failure {
@@ -77,7 +81,7 @@ async fn look(program: &str, options: &RecoverOptions) -> Result<(), Failure> {
         said.extend(options.output.form(&found, describe(survivor, &answering))?);
     }
     if !options.output.json {
-        let command = Command { program, own_snapshots: options.own_snapshots };
+        let command = Command { program, own_snapshots: options.own_snapshots == Some(true) };
         said.extend(advice(&command, &survivors, &compared, running).into_bytes());
     }
     say(said)
@@ -113,9 +117,12 @@ async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Fa
     for source in &options.fill_from {
         sources.push(open(source, options).await?);
     }
+    let assumed =
+        options.own_snapshots.is_none() && sources.is_empty() && has_purged_without_snapshots(&survivor);
+    let survivor = if assumed { survivor.with_own_snapshots() } else { survivor };
     let (id, groups) = (survivor.id, survivor.examination.groups.len());
     let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
-    let announced = announce(dir, &recovery);
+    let announced = if assumed { OWN_SNAPSHOTS } else { "" }.to_owned() + &announce(dir, &recovery);
     if options.output.json {
         // Standard output has one object, when all is done. The terminal may be gone.
         let _ = std::io::stderr().write_all(announced.as_bytes());
@@ -142,6 +149,13 @@ async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Fa
     recovery.carry_out().await.map_err(failure)?;
     drop(progress);
     options.output.show(&result, text)
+}
+
+/// Whether the directory looks like that of a program which keeps its snapshots outside the store.
+fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
+    let groups = &survivor.examination.groups;
+    groups.iter().any(|group| group.purged.is_some())
+        && groups.iter().all(|group| group.snapshot.is_none() && !group.snapshot_is_damaged)
 }
 
 /// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
+use openraft_node::axum::routing::get;
+use openraft_node::axum::{Json, Router};
 use openraft_node::compiled_once::Sum;
 use openraft_node::{Node, RaftMetrics};
 use tokio::net::TcpListener;
@@ -186,4 +188,51 @@ async fn it_must_be_told_whom_to_ask_and_completes_its_commands() {
         help.contains("RAFTCTL_ENDPOINTS") && help.lines().all(|line| line.chars().count() <= 80),
         "{help}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_backup_is_taken_from_a_node_of_the_release_before_that_has_groups() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    let [whole, partial] = ["whole", "partial"].map(|name| dir.path().join(name).display().to_string());
+    done(&endpoints, &["backup", &whole]).await;
+    nodes[0].groups().lead(7).await.unwrap();
+
+    // That release lists its groups, and gives a backup of the group 0.
+    let (groups, backup) = (nodes[0].raft_node().group_list(), std::fs::read(&whole).unwrap());
+    let routes = Router::new()
+        .route("/node/v1/groups", get(async move || Json(groups)))
+        .route("/node/v1/backup", get(async move || backup));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let earlier = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move { openraft_node::axum::serve(listener, routes).await });
+    assert!(failed(&earlier, &["backup", &partial]).await.contains("has the group 7"));
+    assert!(!Path::new(&partial).exists());
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has_none_of_its_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, _) = cluster(dir.path()).await;
+    nodes[0].write(1).await.unwrap();
+    let raft = nodes[0].raft();
+    raft.trigger().snapshot().await.unwrap();
+    while raft.metrics().borrow().purged.is_none() {
+        raft.trigger().purge().await.unwrap();
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+    let data = dir.path().join("1");
+    for file in std::fs::read_dir(data.join("snapshots")).unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    let recover = ["recover", data.to_str().unwrap(), "--new-cluster"];
+    let refused = failed("", &[&recover[..], &["--own-snapshots=false"]].concat()).await;
+    assert!(refused.contains("its snapshot is damaged or missing"), "{refused}");
+    let said = done("", &recover).await;
+    assert!(said.contains("must keep its own") && !said.contains("given up"), "{said}");
 }
