@@ -155,7 +155,8 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "groups",
         what: "groups of three nodes in memory, on virtual time (`multi-raft/tests`)",
-        runs: GROUPS,
+        // One of them measures the memory of idle nodes, over the real network.
+        runs: &[GROUPS[0], GROUPS[1], GROUPS[2], "network-http/src/client/connect.rs"],
         programs: &[unit(MULTI, &[]), test(MULTI, "groups", &[])],
         limit: Duration::from_secs(60),
         searches: false,
@@ -170,10 +171,15 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "log-store",
-        what: "tests of `log-store`: power failures, damaged files, the conformance suite",
+        what: "tests of `log-store`: power failures, damaged files, the real syncs, the conformance suite, changed input for its decoders",
         runs: &["log-store/"],
-        programs: &[unit(LOG, &[]), test(LOG, "it", &[])],
-        limit: Duration::from_secs(120),
+        programs: &[
+            unit(LOG, &[]),
+            test(LOG, "system_calls", &[]),
+            test(LOG, "it", &[]),
+            test(LOG, "hostile", &[]),
+        ],
+        limit: Duration::from_secs(300),
         searches: false,
     },
     Check {
