@@ -35,13 +35,15 @@ async fn every_record_of_release_0_1_0_is_read() {
     every_record_is_read(&copy()).await;
 }
 
-/// The logs are moved into segments and back by a program that does not know the commands in them.
+/// The logs are read, and moved back from segments, by a program that does not know the commands in them.
 #[tokio::test]
 async fn after_the_way_back_the_directory_is_that_of_release_0_1_0() {
     let dir = copy();
     let marker = || std::fs::read_to_string(dir.path().join("openraft-store")).unwrap();
     let before = marker();
     drop(Survivor::open(dir.path()).await.unwrap());
+    assert_eq!(marker(), before, "it only reads");
+    drop(SledStore::<NodeTypes<KvState>>::open_existing(dir.path()).unwrap());
     assert_ne!(marker(), before);
     go_back(dir.path()).await.unwrap();
     assert_eq!(marker(), before);
