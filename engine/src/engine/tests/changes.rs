@@ -238,6 +238,16 @@ fn preconditions_must_hold_still_when_the_voters_have_answered() {
 }
 
 #[test]
+fn a_node_is_called_unknown_only_when_a_quorum_has_confirmed_the_leader() {
+    let mut node = leader();
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes([9].into()), &[]);
+    assert_eq!(node.answer(token), None);
+    answer(&mut node, &[2]);
+    let unknown = ChangeRefused::Invalid(crate::InvalidChange::UnknownNode { id: 9 });
+    assert_eq!(node.answer(token), Some(Reply::Membership(Err(unknown))));
+}
+
+#[test]
 fn a_leader_that_is_deposed_while_voters_are_asked_has_begun_nothing() {
     let mut node = leader();
     let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
