@@ -225,9 +225,12 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
     pub(super) fn shorten_log(&self) {
         let indexes = self.observer.invariants(|invariants| invariants.durable_indexes(self.replica));
         let lost = self.chance.draw(|rng| rng.random_range(1..=10));
-        let since = indexes.end.saturating_sub(lost).max(indexes.start);
-        self.log.open().truncate(since, IoFlushed::new(drop));
-        self.log.flush_all();
+        // The first entry stays: the node would write it again, and the invariants still have it.
+        let since = indexes.end.saturating_sub(lost).max(indexes.start).max(1);
+        if since < indexes.end {
+            self.log.open().truncate(since, IoFlushed::new(drop));
+            self.log.flush_all();
+        }
     }
 
     /// The store reports from now on that it has lost acknowledged writes.

@@ -184,7 +184,7 @@ impl Invariants {
     pub(super) fn submitted(&mut self, replica: Replica<u64>, write: &Write) {
         let takes_part = match write {
             Write::Vote(_) => true,
-            // A node that has lost its whole log writes the first membership again. It tells nobody of it.
+            // A node with an empty log writes the first membership. It tells nobody of it.
             Write::Append(entries) => entries.iter().any(|entry| entry.log_id.index > 0),
             _ => false,
         };
