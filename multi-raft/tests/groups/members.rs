@@ -173,6 +173,32 @@ async fn a_request_to_join_that_arrives_late_does_not_bring_back_a_replica_that_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_that_is_admitted_again_while_it_leaves_keeps_its_data_until_it_is_removed() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [group, second, _] = seven(&nodes).await;
+    // Node 2 gets no entries, and each answer to its questions takes a second.
+    cluster.router.set_faults(|message: &Transit<u64>| match (message.to, message.kind, message.reply) {
+        (2, MessageKind::ReadIndex, true) => Fate::Delay(Duration::from_secs(1)),
+        (2, ..) => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    let admit_again = async {
+        let wait = group.wait(Some(Duration::from_secs(60)));
+        wait.metrics(|m| m.membership.membership.nodes().len() == 2, "the removal").await.unwrap();
+        // By now node 2 has asked whether it is still a member, and the answer "no" is on its way.
+        tokio::time::sleep(Duration::from_millis(1_200)).await;
+        cluster.router.clear_faults();
+        // A late request to join has this effect.
+        group.add_learner(2, second.replica().store_id, address(2), true).await.unwrap();
+    };
+    let (left, ()) = tokio::join!(nodes[1].leave(7), admit_again);
+    left.unwrap();
+    let members = group.metrics().borrow().membership.membership.nodes().len();
+    assert_eq!((members, nodes[1].groups().len()), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_waits_for_groups_that_are_being_created_and_for_nobody_who_does_not_answer() {
     let mut cluster = Cluster::default();
     let nodes = cluster.start_three().await;
