@@ -1,5 +1,5 @@
-//! `App`, the trait that an author of an application implements, and `Consistency`, which says how new the state must be for a
-//! query.
+//! `App`, the trait that an author of an application implements; `Protocol`, its messages without its state; and `Consistency`,
+//! which says how new the state must be for a query.
 
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
@@ -70,6 +70,49 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
         input.read_to_end(&mut bytes)?;
         values::decode(&bytes).map_err(|cause| io::Error::other(values::foreign_state::<Self>(&cause)))
     }
+}
+
+/// The messages of an application, without its state. Every [`App`] implements this trait.
+///
+/// A [`Client`](crate::Client) needs no more. So a program that only asks a cluster can name the messages, and need not depend on
+/// the code that executes them:
+///
+/// ```no_run
+/// use openraft_client::{Client, Protocol};
+///
+/// struct Counting;
+///
+/// impl Protocol for Counting {
+///     type Command = u64;
+///     type Reply = u64;
+///     type Query = ();
+///     type Answer = u64;
+/// }
+///
+/// # async fn run() -> Result<(), openraft_client::WriteError> {
+/// let sum = Client::<Counting>::connect(["10.0.0.1:7000"]).write(5).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The types must be encoded like those of the nodes' `App`.
+// This is no supertrait of `App`: `A::Command` would be ambiguous in code that is generic over `A: App`.
+pub trait Protocol: Send + Sync + 'static {
+    /// See [`App::Command`].
+    type Command: Serialize + DeserializeOwned + Debug + Send + Sync + 'static;
+    /// See [`App::Reply`].
+    type Reply: Serialize + DeserializeOwned + Debug + Send + 'static;
+    /// See [`App::Query`].
+    type Query: Send + 'static;
+    /// See [`App::Answer`].
+    type Answer: Send + 'static;
+}
+
+impl<A: App> Protocol for A {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type Query = A::Query;
+    type Answer = A::Answer;
 }
 
 /// How new the state must be for a query.

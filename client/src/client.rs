@@ -19,7 +19,7 @@ use crate::attempts::{Attempts, Refusal};
 use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
 use crate::sessions::{Lent, Sessions};
 use crate::targets::Targets;
-use crate::{App, Consistency, ReadError, Token, WriteError, values};
+use crate::{Consistency, Protocol, ReadError, Token, WriteError, values};
 
 /// The type of a body in postcard. Any other body is JSON.
 pub const POSTCARD: &str = "application/octet-stream";
@@ -79,7 +79,7 @@ async fn pause_before_read(end: Instant) -> bool {
 ///
 /// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone, and all clones share
 /// their connections.
-pub struct Client<A: App> {
+pub struct Client<A: Protocol> {
     http: HttpClient,
     token: Option<Token>,
     within: Duration,
@@ -88,7 +88,7 @@ pub struct Client<A: App> {
     app: PhantomData<fn() -> A>,
 }
 
-impl<A: App> Clone for Client<A> {
+impl<A: Protocol> Clone for Client<A> {
     fn clone(&self) -> Self {
         Self {
             http: self.http.clone(),
@@ -101,7 +101,7 @@ impl<A: App> Clone for Client<A> {
     }
 }
 
-impl<A: App> fmt::Debug for Client<A> {
+impl<A: Protocol> fmt::Debug for Client<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client").field("addresses", &self.targets.addresses).finish_non_exhaustive()
     }
@@ -126,7 +126,7 @@ fn write_error(failure: Failure) -> WriteError {
     }
 }
 
-impl<A: App> Client<A> {
+impl<A: Protocol> Client<A> {
     /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough. This opens no
     /// connection: the first call does.
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {

@@ -36,7 +36,7 @@
 //!
 //! # Layout
 //!
-//! - [`App`]: the application, and [`Consistency`]: how new its state must be for a query.
+//! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be for a query.
 //! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, and `attempts` decides what may be
 //!   sent again.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
@@ -55,7 +55,7 @@ mod targets;
 mod token;
 mod values;
 
-pub use app::{App, Consistency};
+pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
 pub use openraft_engine::LogId;
