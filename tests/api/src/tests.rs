@@ -90,3 +90,17 @@ fn what_breaks_no_program_passes() {
         assert_eq!(breaks(&api(before), &api(after)), [""; 0], "{before} to {after}");
     }
 }
+
+#[test]
+fn a_bound_may_change_from_app_to_protocol_and_in_no_other_way() {
+    let write = |bound: &str| {
+        BTreeSet::from([format!(
+            "pub fn openraft_node::Node<A>::write(<A as openraft_client::{bound}>::Command) in impl<A: openraft_client::{bound}> \
+             openraft_node::Node<A>"
+        )])
+    };
+    assert_eq!(breaks(&write("App"), &write("Protocol")), [""; 0]);
+    for (before, after) in [("Protocol", "App"), ("App", "Other"), ("Other", "Protocol")] {
+        assert_eq!(breaks(&write(before), &write(after)).len(), 1, "{before} to {after}");
+    }
+}
