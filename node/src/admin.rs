@@ -1,7 +1,6 @@
 //! The admin routes: what an operator asks a node for, over HTTP and in JSON. The table is in the crate's documentation.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -17,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::census::CENSUS_WITHIN;
-use crate::raft_node::Inner;
+use crate::raft_node::WeakNode;
 use crate::status::{FoundNode, MemberStatus, NodeStatus, members};
 use crate::{
     BackupError, Consistency, GroupInfo, GroupsHealth, NodeTypeConfig, PROMETHEUS, RaftNode, ReadError,
@@ -144,7 +143,7 @@ impl IntoResponse for AdminError {
 }
 
 /// A weak reference to the node, so that its routes do not keep it alive.
-struct Held<C: NodeTypeConfig>(Weak<Inner<C>>);
+struct Held<C: NodeTypeConfig>(WeakNode<C>);
 
 impl<C: NodeTypeConfig> Clone for Held<C> {
     fn clone(&self) -> Self {
@@ -155,7 +154,7 @@ impl<C: NodeTypeConfig> Clone for Held<C> {
 impl<C: NodeTypeConfig> Held<C> {
     fn node(&self) -> Result<RaftNode<C>, AdminError> {
         let gone = || AdminError::new(AdminErrorCode::Stopped, "the node has ended");
-        self.0.upgrade().map(|inner| RaftNode { inner }).ok_or_else(gone)
+        self.0.upgrade().ok_or_else(gone)
     }
 }
 

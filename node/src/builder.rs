@@ -1,6 +1,7 @@
 //! `NodeBuilder`: the settings of a node. The module `start` starts it.
 
 mod early;
+mod network;
 mod start;
 
 use std::path::PathBuf;
@@ -35,6 +36,12 @@ type Routes<C> = Box<dyn FnOnce(&RaftNode<C>) -> Router + Send>;
 /// Describes a node and starts it. Made by [`Node::builder`], [`Node::builder_on`] or [`RaftNode::builder`]; `M` is what
 /// the state machine comes from.
 pub struct NodeBuilder<C: NodeTypeConfig, M> {
+    settings: Settings<C>,
+    machine: M,
+}
+
+/// What does not depend on the state machine. The methods of [`NodeBuilder`] explain the fields.
+struct Settings<C: NodeTypeConfig> {
     listen: Option<String>,
     listener: Option<TcpListener>,
     advertise: Option<String>,
@@ -58,7 +65,6 @@ pub struct NodeBuilder<C: NodeTypeConfig, M> {
     clients: Option<Routes<C>>,
     details: Details,
     own_paths: OwnPaths,
-    machine: M,
 }
 
 /// The state machine is an [`App`], on sled or on an author's own store.
@@ -106,7 +112,7 @@ struct GroupParts<C: NodeTypeConfig> {
 
 impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     fn new(machine: M) -> Self {
-        Self {
+        let settings = Settings {
             listen: None,
             listener: None,
             advertise: None,
@@ -130,14 +136,15 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             clients: None,
             details: Arc::new(Map::new),
             own_paths: OwnPaths::default(),
-            machine,
-        }
+        };
+        Self { settings, machine }
     }
 
     /// The nodes that form the cluster, `(id, "host:port")`, this one among them: the same list on every node. It is
     /// used once; a directory that belongs to a cluster knows its members.
     pub fn cluster<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = (u64, S)>) -> Self {
-        self.cluster = nodes.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
+        self.settings.cluster =
+            nodes.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
         self
     }
 
@@ -146,39 +153,39 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// [`cluster`](Self::cluster) is. [`listen`](Self::listen) must say where the others find this node, or
     /// [`advertise`](Self::advertise), where that differs.
     pub fn join<S: Into<String>>(mut self, members: impl IntoIterator<Item = S>) -> Self {
-        self.join = members.into_iter().map(BasicNode::new).collect();
+        self.settings.join = members.into_iter().map(BasicNode::new).collect();
         self
     }
 
     /// With [`join`](Self::join): the node stays a learner. It receives the log, and has no vote.
     pub fn learner(mut self) -> Self {
-        self.promote = false;
+        self.settings.promote = false;
         self
     }
 
     /// Where to listen, `host:port`, for peers and clients. Default: the node's own address in the list.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
-        self.listen = Some(address.into());
+        self.settings.listen = Some(address.into());
         self
     }
 
     /// Uses a listener that is bound already, for example by a test on port 0 or by a supervisor. The address for other
     /// nodes is set as usual. For a node that joins, it defaults to the listener's address.
     pub fn listener(mut self, listener: TcpListener) -> Self {
-        self.listener = Some(listener);
+        self.settings.listener = Some(listener);
         self
     }
 
     /// With [`join`](Self::join): where the others find this node, `host:port`, if that is not where it listens, as with
     /// `0.0.0.0` or behind a forwarded port. In a list given to [`cluster`](Self::cluster) every node has its address.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
-        self.advertise = Some(address.into());
+        self.settings.advertise = Some(address.into());
         self
     }
 
     /// Changes the configuration: timeouts, limits, snapshots.
     pub fn config(mut self, change: impl FnOnce(&mut Config)) -> Self {
-        change(&mut self.config);
+        change(&mut self.settings.config);
         self
     }
 
@@ -186,13 +193,13 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// [`RaftNode::raft`], [`RaftNode::formation_server`] and [`RaftNode::join_server`]. Orders for the leader and the
     /// admin routes still use HTTP, at the node's address.
     pub fn network(mut self, network: impl NodeNetwork<C>) -> Self {
-        self.network = Some(Arc::new(network));
+        self.settings.network = Some(Arc::new(network));
         self
     }
 
     /// Changes the timeouts and limits of the network over HTTP/2, and of the server.
     pub fn http(mut self, change: impl FnOnce(&mut HttpOptions, &mut ServerLimits)) -> Self {
-        change(&mut self.options, &mut self.limits);
+        change(&mut self.settings.options, &mut self.settings.limits);
         self
     }
 
@@ -200,20 +207,20 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// whoever reaches the port can read and change everything. [`TlsMode`](crate::TlsMode) says how a running cluster
     /// changes to it.
     pub fn tls(mut self, tls: Tls) -> Self {
-        self.tls = Some(tls);
+        self.settings.tls = Some(tls);
         self
     }
 
     /// Sets the resolver for the addresses of other nodes. By default, this is the name service of the system.
     pub fn resolver(mut self, resolver: impl Resolver) -> Self {
-        self.resolver = Some(Arc::new(resolver));
+        self.settings.resolver = Some(Arc::new(resolver));
         self
     }
 
     /// Changes how many snapshots this node sends to others and receives from them at the same time, and how fast it sends
     /// them.
     pub fn snapshot_transfers(mut self, change: impl FnOnce(&mut SnapshotLimits)) -> Self {
-        change(&mut self.snapshots);
+        change(&mut self.settings.snapshots);
         self
     }
 
@@ -221,7 +228,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// they send it with what they pass on to the leader. It does not protect Raft's own messages: without [`tls`](Self::tls),
     /// whoever reaches the port can still take part as a node.
     pub fn token(mut self, token: Token) -> Self {
-        self.token = Some(token);
+        self.settings.token = Some(token);
         self
     }
 
@@ -229,20 +236,20 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// minutes, and [another one should](crate::multi::preferred_leader), it hands over. Set it on all nodes. Without it, the
     /// other nodes go on leading the groups of a node that was restarted.
     pub fn spread_leaders(mut self) -> Self {
-        self.spread_leaders = true;
+        self.settings.spread_leaders = true;
         self
     }
 
     /// Names the paths at which the application's routes say what `/node/v1/health` and `/node/v1/status` say. While a start waits
     /// for the snapshot of another member, those routes do not exist yet, and the node answers 503 to all paths but these four.
     pub fn probe_paths(mut self, health: impl Into<String>, status: impl Into<String>) -> Self {
-        self.own_paths = OwnPaths { health: health.into(), status: status.into() };
+        self.settings.own_paths = OwnPaths { health: health.into(), status: status.into() };
         self
     }
 
     /// Uses this clock and spawns tasks here, instead of on tokio. Sockets still use tokio.
     pub fn env(mut self, env: Env) -> Self {
-        self.env = Some(env);
+        self.settings.env = Some(env);
         self
     }
 
@@ -250,7 +257,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         mut self,
         condition: impl Fn(u64, &str) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.condition = Some(Box::new(move |id, node| condition(*id, &node.addr)));
+        self.settings.condition = Some(Box::new(move |id, node| condition(*id, &node.addr)));
         self
     }
 }
@@ -321,7 +328,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
-        self.routes = Some(Box::new(move |node| routes(Node::of(node.clone(), state, states))));
+        self.settings.routes = Some(Box::new(move |node| routes(Node::of(node.clone(), state, states))));
         self
     }
 
@@ -334,7 +341,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         A::Answer: serde::Serialize,
     {
         let state = self.machine.state.clone();
-        self.clients = Some(Box::new(move |node| crate::clients::router(node, state)));
+        self.settings.clients = Some(Box::new(move |node| crate::clients::router(node, state)));
         self
     }
 
@@ -345,7 +352,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,
     ) -> Self {
         let state = self.machine.state.clone();
-        self.details = Arc::new(move || details(&state.read()));
+        self.settings.details = Arc::new(move || details(&state.read()));
         self
     }
 
@@ -361,7 +368,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Directory { options, .. } => options.node_id,
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
-        let node = self.start_with(id, async |app: OfApp<A>| {
+        let node = self.settings.start(id, self.machine, async |app: OfApp<A>| {
             let Store { identity, log, snapshots, groups, disk, dir } = app.place.open().await?;
             let state_machine = Box::new(AppMachine::new(app.state, snapshots));
             let groups = groups.map(|store| GroupParts { store, state_machines: app.states.machines() });
@@ -400,7 +407,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
-        self.routes = Some(Box::new(|node| routes(node.clone())));
+        self.settings.routes = Some(Box::new(|node| routes(node.clone())));
         self
     }
 
@@ -409,7 +416,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         mut self,
         details: impl Fn() -> Map<String, Value> + Send + Sync + 'static,
     ) -> Self {
-        self.details = Arc::new(details);
+        self.settings.details = Arc::new(details);
         self
     }
 
@@ -420,7 +427,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     /// See [`StartError`]. Nothing is left running.
     pub async fn start(self) -> Result<RaftNode<C>, StartError> {
         let id = self.machine.identity.identity().replica.node_id;
-        self.start_with(id, async |parts| Ok(parts)).await
+        self.settings.start(id, self.machine, async |parts| Ok(parts)).await
     }
 }
 

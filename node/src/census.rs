@@ -233,8 +233,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         addresses.remove(&me);
         let asked = addresses.into_iter().map(|(id, address)| {
             async move {
-                let asked = Holdings::at(&self.inner.forwarder, &address);
-                let found = self.inner.env.timeout(within, asked).await.ok()??;
+                let asked = Holdings::at(&self.host().forwarder, &address);
+                let found = self.host().env.timeout(within, asked).await.ok()??;
                 // A node that has lost its disk is in no cluster yet.
                 let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
                 (found.id == id && is_ours).then_some((id, found))

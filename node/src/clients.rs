@@ -1,7 +1,6 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the other side, and
 //! `docs/clients.md` describes them for other languages.
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -16,14 +15,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::SharedApp;
-use crate::raft_node::Inner;
+use crate::raft_node::WeakNode;
 use crate::{
     AdminError, AdminErrorCode, App, Consistency, NodeTypes, RaftNode, ReadError, WriteError, values,
 };
 
 /// The node and its state. It does not keep the node alive.
 struct Served<A: App> {
-    node: Weak<Inner<NodeTypes<A>>>,
+    node: WeakNode<NodeTypes<A>>,
     state: SharedApp<A>,
 }
 
@@ -36,7 +35,7 @@ impl<A: App> Clone for Served<A> {
 impl<A: App> Served<A> {
     fn node(&self) -> Result<RaftNode<NodeTypes<A>>, AdminError> {
         let gone = || AdminError::new(AdminErrorCode::Stopped, "the node has ended");
-        self.node.upgrade().map(|inner| RaftNode { inner }).ok_or_else(gone)
+        self.node.upgrade().ok_or_else(gone)
     }
 }
 

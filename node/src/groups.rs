@@ -1,35 +1,27 @@
 //! The groups of a node: partitions of the application's data, each with a log, a leader and members of its own.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use litemap::LiteMap;
-use openraft_adapters::ClientSession;
-use openraft_core::Raft;
-use openraft_engine::{BasicNode, ClusterId};
+use openraft_engine::BasicNode;
 use openraft_multi::{GroupError, GroupReplica, GroupStatus, MultiRaft, Standing, StateMachines};
 use serde::{Deserialize, Serialize};
-use serde_json::Map;
 
-use crate::arrival::Waiting;
 use crate::machine::{AppMachine, SharedApp, WeakShared};
-use crate::raft_node::{Inner, OfGroup};
-use crate::{
-    App, Consistency, NodeStatus, NodeTypeConfig, NodeTypes, RaftNode, ReadError, ReadyError, WriteError,
-    check,
-};
+use crate::replica::Replica;
+use crate::{App, Group, NodeTypeConfig, NodeTypes, Protocol, RaftNode, check};
 
 /// The states of the groups, as long as their replicas run.
-pub(crate) struct States<A: App>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
+pub(crate) struct States<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
 
-impl<A: App> Clone for States<A> {
+impl<A: Protocol> Clone for States<A> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<A: App> States<A> {
+impl<A: Protocol> States<A> {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
@@ -37,7 +29,9 @@ impl<A: App> States<A> {
     fn lock(&self) -> MutexGuard<'_, LiteMap<u64, WeakShared<A>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
+impl<A: App> States<A> {
     /// Makes the state machine of each group, and keeps its state here.
     pub(crate) fn machines(&self) -> StateMachines<NodeTypes<A>> {
         let states = self.clone();
@@ -72,18 +66,18 @@ impl<A: App> States<A> {
 /// ```
 ///
 /// A node must have formed or joined its cluster before other nodes can join its groups.
-pub struct Groups<A: App> {
+pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     states: States<A>,
 }
 
-impl<A: App> fmt::Debug for Groups<A> {
+impl<A: Protocol> fmt::Debug for Groups<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Groups").field(&self.node.groups()).finish()
     }
 }
 
-impl<A: App> Groups<A> {
+impl<A: Protocol> Groups<A> {
     pub(crate) fn of(node: RaftNode<NodeTypes<A>>, states: States<A>) -> Self {
         Self { node, states }
     }
@@ -166,7 +160,7 @@ impl<A: App> Groups<A> {
     pub fn get(&self, group: u64) -> Option<Group<A>> {
         let node = self.node.of_group(group)?;
         let state = self.states.lock().get(&group)?.upgrade()?;
-        Some(Group { group, node, state })
+        Some(Group::of(node, state))
     }
 
     fn found(&self, group: u64) -> Result<Group<A>, GroupError> {
@@ -181,124 +175,6 @@ impl<A: App> Groups<A> {
     /// A number that changes when the groups of this node, their leaders or their members do: see [`MultiRaft::revision`].
     pub fn revision(&self) -> u64 {
         self.node.groups().map_or(0, |groups| groups.revision())
-    }
-}
-
-/// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being removed.
-pub struct Group<A: App> {
-    group: u64,
-    node: RaftNode<NodeTypes<A>>,
-    state: SharedApp<A>,
-}
-
-impl<A: App> Clone for Group<A> {
-    fn clone(&self) -> Self {
-        Self { group: self.group, node: self.node.clone(), state: self.state.clone() }
-    }
-}
-
-impl<A: App> fmt::Debug for Group<A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Group({} on {})", self.group, self.node.replica())
-    }
-}
-
-impl<A: App> Group<A> {
-    /// The number of the group.
-    pub fn id(&self) -> u64 {
-        self.group
-    }
-
-    /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to the leader.
-    ///
-    /// # Errors
-    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the write may still take effect.
-    pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.node.write(command).await.map(|written| written.reply)
-    }
-
-    /// Opens a client session of this group; see [`RaftNode::open_session`]. A new group has sessions after some seconds, if
-    /// its cluster has a version with them.
-    ///
-    /// # Errors
-    /// Like [`RaftNode::open_session`].
-    pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        self.node.open_session().await
-    }
-
-    /// Writes a command in a client session of this group; see [`RaftNode::write_in_session`].
-    ///
-    /// # Errors
-    /// Like [`RaftNode::write_in_session`].
-    pub async fn write_in_session(
-        &self,
-        session: ClientSession,
-        command: A::Command,
-    ) -> Result<A::Reply, WriteError> {
-        self.node.write_in_session(session, command).await.map(|written| written.reply)
-    }
-
-    /// Answers a query from this replica's state, as soon as it is as new as `consistency` requires.
-    ///
-    /// # Errors
-    /// Like [`Node::read`](crate::Node::read).
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
-        self.node.confirm_read(consistency).await?;
-        Ok(self.peek(|app| app.query(query)))
-    }
-
-    /// Calls `look` with the present state of this replica. No commands are applied meanwhile. The state may be old.
-    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&self.state.read())
-    }
-
-    /// Waits until this replica is a member and knows a leader.
-    ///
-    /// # Errors
-    /// If this can no longer happen.
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn ready(&self) -> Result<(), ReadyError> {
-        self.node.ready().await
-    }
-
-    /// The state of this replica, and of its group as far as it knows.
-    pub fn status(&self) -> NodeStatus {
-        self.node.status()
-    }
-
-    /// Removes the replica of the node `id` from the group. That node then removes its data.
-    ///
-    /// # Errors
-    /// Like [`RaftNode::remove_member`].
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the member may still be removed.
-    pub async fn remove_member(&self, id: u64) -> Result<(), WriteError> {
-        self.node.remove_member(id).await
-    }
-
-    /// Asks the leader of the group to hand over to the voter `to`; see [`RaftNode::transfer_leader`].
-    ///
-    /// # Errors
-    /// Like [`RaftNode::transfer_leader`].
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the transfer may still take place.
-    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
-        self.node.transfer_leader(to).await
-    }
-
-    /// The handle to Raft itself, for example for metrics.
-    pub fn raft(&self) -> &Raft<NodeTypes<A>> {
-        self.node.raft()
     }
 }
 
@@ -328,7 +204,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it needs a store for groups
     /// and the network over HTTP/2.
     pub fn groups(&self) -> Option<MultiRaft<C>> {
-        self.inner.groups()
+        self.host().groups()
     }
 
     /// The status of each of this node's groups.
@@ -337,42 +213,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         groups.into_iter().map(|(group, status)| info(group, status)).collect()
     }
 
-    /// This node's replica of `group`, as a node that does not listen itself.
+    /// This node's replica of `group`. It does not keep the node running.
     pub(crate) fn of_group(&self, group: u64) -> Option<Self> {
-        let inner = &self.inner;
-        let GroupReplica { raft, standing, waiting, .. } = self.groups()?.replica(group)?;
-        Some(Self {
-            inner: Arc::new(Inner {
-                raft,
-                env: inner.env.clone(),
-                config: inner.config.clone(),
-                address: inner.address.clone(),
-                cluster_name: inner.cluster_name.clone(),
-                listed: BTreeMap::new(),
-                started: inner.started,
-                standing,
-                waiting: Waiting::Joining(waiting),
-                troubles: inner.troubles.clone(),
-                traffic: inner.traffic.clone(),
-                counters: inner.counters.clone(),
-                transfers: inner.transfers.clone(),
-                disk: inner.disk.clone(),
-                details: Arc::new(Map::new),
-                forwarder: inner.forwarder.clone(),
-                rejoining: inner.rejoining.clone(),
-                removing: tokio::sync::Mutex::new(()),
-                stop: inner.stop.clone(),
-                open: Mutex::new(None),
-                group: Some(OfGroup { number: group, node: self.downgrade() }),
-            }),
-        })
-    }
-}
-
-impl<C: NodeTypeConfig> OfGroup<C> {
-    /// The random id of the group, once this replica was admitted.
-    pub(crate) fn id(&self) -> Option<ClusterId> {
-        self.node.upgrade()?.groups()?.replica(self.number)?.group_id
+        Some(Self { replica: Arc::new(Replica::of_group(&self.replica.host, group)?) })
     }
 }
 

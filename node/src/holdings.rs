@@ -124,7 +124,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     pub(crate) fn holdings(&self) -> Holdings {
         let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
         let groups = groups.into_iter().map(|(group, status)| HeldReplica::of(group, status)).collect();
-        let (replica, cluster_id) = (self.replica(), self.inner.cluster_id());
+        let (replica, cluster_id) = (self.replica(), self.replica.cluster_id());
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         Holdings {
@@ -133,7 +133,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             store_id: replica.store_id,
             stopped: metrics.fatal.is_some(),
             unfit: Unfit::of(&metrics),
-            can_rejoin: self.inner.rejoining.is_possible(),
+            can_rejoin: self.host().rejoining.is_possible(),
             groups,
         }
     }

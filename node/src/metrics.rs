@@ -188,7 +188,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.gauge("term", "The term of the vote in force", status.term);
         shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
         shown.gauge("serves", "1 if the node waits for nothing", i64::from(status.waiting_for.is_empty()));
-        let counters = &self.inner.counters;
+        let counters = &self.host().counters;
         let changes = counters.leader_changes.clone();
         shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
 

@@ -10,27 +10,29 @@ use openraft_core::{Fatal, Raft};
 use crate::builder::{NodeBuilder, OfApp};
 use crate::groups::{Groups, States};
 use crate::machine::SharedApp;
-use crate::{App, Consistency, NodeStatus, NodeTypes, RaftNode, ReadError, ReadyError, WriteError};
+use crate::{
+    App, Consistency, Group, NodeStatus, NodeTypes, Protocol, RaftNode, ReadError, ReadyError, WriteError,
+};
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
 /// for unfinished requests; [`shutdown`](Node::shutdown) does.
 ///
 /// It consists of a [`RaftNode`] and the application's state.
-pub struct Node<A: App> {
-    node: RaftNode<NodeTypes<A>>,
-    state: SharedApp<A>,
+pub struct Node<A: Protocol> {
+    /// The group 0.
+    own: Group<A>,
     states: States<A>,
 }
 
-impl<A: App> Clone for Node<A> {
+impl<A: Protocol> Clone for Node<A> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), state: self.state.clone(), states: self.states.clone() }
+        Self { own: self.own.clone(), states: self.states.clone() }
     }
 }
 
-impl<A: App> std::fmt::Debug for Node<A> {
+impl<A: Protocol> std::fmt::Debug for Node<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.node.fmt(f)
+        self.raft_node().fmt(f)
     }
 }
 
@@ -51,28 +53,48 @@ impl<A: App> Node<A> {
         NodeBuilder::on_store(identity, log, snapshots)
     }
 
+    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires. Every
+    /// node can do this.
+    ///
+    /// # Errors
+    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are off.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
+        self.own.read(query, consistency).await
+    }
+
+    /// Calls `look` with the present state of this node, and returns its result. No commands are applied meanwhile. The
+    /// state may be old: call [`RaftNode::confirm_read`] before, if that matters.
+    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
+        self.own.peek(look)
+    }
+}
+
+impl<A: Protocol> Node<A> {
     pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>, states: States<A>) -> Self {
-        Self { node, state, states }
+        Self { own: Group::of(node, state), states }
     }
 
     /// The other groups of this node: partitions with a state, a leader and members of their own.
     pub fn groups(&self) -> Groups<A> {
-        Groups::of(self.node.clone(), self.states.clone())
+        Groups::of(self.raft_node().clone(), self.states.clone())
     }
 
     /// The part of the node that does not depend on the application.
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
-        &self.node
+        self.own.raft_node()
     }
 
     /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and snapshots.
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
-        self.node.raft()
+        self.own.raft()
     }
 
     /// The address at which the other nodes reach this one, as `host:port`.
     pub fn address(&self) -> &str {
-        self.node.address()
+        self.raft_node().address()
     }
 
     /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied it.
@@ -87,7 +109,7 @@ impl<A: App> Node<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.node.write(command).await.map(|written| written.reply)
+        self.own.write(command).await
     }
 
     /// Opens a client session, in which a write takes effect once even if it is repeated; see [`RaftNode::open_session`].
@@ -95,7 +117,7 @@ impl<A: App> Node<A> {
     /// # Errors
     /// Like [`RaftNode::open_session`].
     pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        self.node.open_session().await
+        self.own.open_session().await
     }
 
     /// Writes a command in a client session; see [`RaftNode::write_in_session`].
@@ -107,26 +129,7 @@ impl<A: App> Node<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.node.write_in_session(session, command).await.map(|written| written.reply)
-    }
-
-    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires. Every
-    /// node can do this.
-    ///
-    /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are off.
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
-        self.node.confirm_read(consistency).await?;
-        Ok(self.peek(|app| app.query(query)))
-    }
-
-    /// Calls `look` with the present state of this node, and returns its result. No commands are applied meanwhile. The
-    /// state may be old: call [`RaftNode::confirm_read`] before, if that matters.
-    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&self.state.read())
+        self.own.write_in_session(session, command).await
     }
 
     /// Removes the node `id` from the cluster; see [`RaftNode::remove_member`].
@@ -134,7 +137,7 @@ impl<A: App> Node<A> {
     /// # Errors
     /// Like [`RaftNode::remove_member`].
     pub async fn remove_member(&self, id: u64) -> Result<(), WriteError> {
-        self.node.remove_member(id).await
+        self.own.remove_member(id).await
     }
 
     /// Removes the node `id`, even if the remaining voters do not answer; see [`RaftNode::force_remove_member`].
@@ -142,12 +145,23 @@ impl<A: App> Node<A> {
     /// # Errors
     /// Like [`RaftNode::force_remove_member`].
     pub async fn force_remove_member(&self, id: u64) -> Result<(), WriteError> {
-        self.node.force_remove_member(id).await
+        self.own.force_remove_member(id).await
+    }
+
+    /// Asks the leader to hand over to the voter `to`; see [`RaftNode::transfer_leader`].
+    ///
+    /// # Errors
+    /// Like [`RaftNode::transfer_leader`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the transfer may still take place.
+    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
+        self.own.transfer_leader(to).await
     }
 
     /// The state of this node, and of its cluster as far as this node knows.
     pub fn status(&self) -> NodeStatus {
-        self.node.status()
+        self.own.status()
     }
 
     /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time, for example
@@ -159,13 +173,13 @@ impl<A: App> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn ready(&self) -> Result<(), ReadyError> {
-        self.node.ready().await
+        self.own.ready().await
     }
 
     /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that the
     /// application panicked. After [`Fatal::Replaced`], shut it down and start it again.
     pub async fn stopped(&self) -> Fatal {
-        self.node.stopped().await
+        self.own.stopped().await
     }
 
     /// Stops the node: it accepts no new connections, finishes the present requests, and hands over its leadership.
@@ -178,6 +192,6 @@ impl<A: App> Node<A> {
     /// If the future is dropped, the node may be stopped only in part: its server ends, but Raft may continue to run.
     /// Call this again, or drop all handles.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
-        self.node.shutdown().await
+        self.raft_node().shutdown().await
     }
 }

@@ -166,7 +166,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     async fn rejoin(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
-        let (rejoining, own) = (&self.inner.rejoining, self.holdings());
+        let (rejoining, own) = (&self.host().rejoining, self.holdings());
         if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
             return Err("it runs on another store, or in another cluster, than the order names".to_owned());
         }
@@ -218,7 +218,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             cluster_id: order.cluster_id,
             within_ms: self.config().read_timeout_ms,
         };
-        let answer = self.inner.forwarder.send(target, None, address, &question).await.into_result();
+        let answer = self.host().forwarder.send(target, None, address, &question).await.into_result();
         values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
     }
 
@@ -228,8 +228,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
         let member = membership.nodes().get(&metrics.id);
-        member
-            .map_or(self.inner.rejoining.promote, |member| member.promote || membership.is_voter(&metrics.id))
+        member.map_or(self.host().rejoining.promote, |member| {
+            member.promote || membership.is_voter(&metrics.id)
+        })
     }
 }
 

@@ -65,13 +65,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let mut staying = members.clone();
         apply(change, &mut staying);
         let leaving = &members - &staying;
-        if leaving.is_empty() || self.inner.group.is_some() {
+        if leaving.is_empty() || self.replica.group().is_some() {
             return Ok(None);
         }
-        let turn = match self.inner.removing.try_lock() {
+        let turn = match self.host().removing.try_lock() {
             Ok(turn) => turn,
             Err(_) => {
-                let turn = self.inner.removing.lock().await;
+                let turn = self.host().removing.lock().await;
                 // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
                 let _ = self.confirm_read(Consistency::Linearizable).await;
                 turn

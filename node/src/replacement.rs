@@ -181,7 +181,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     async fn replace(&self, id: u64, address: Option<String>) -> Result<Replacement, WriteError> {
-        let turn = self.inner.removing.lock().await;
+        let turn = self.host().removing.lock().await;
         let up_to_date = self.confirm_read(Consistency::Linearizable).await;
         let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
         if let Some(reason) = self.why_no_member() {
@@ -215,13 +215,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let others = census.members.iter().filter(|(member, _)| **member != id);
         let order = RejoinOrder {
             store_id,
-            cluster_id: self.inner.cluster_id().unwrap_or_default(),
+            cluster_id: self.replica.cluster_id().unwrap_or_default(),
             sender: self.replica().node_id,
             members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
         };
         let within = Duration::from_millis(self.config().write_timeout_ms) + CENSUS_WITHIN;
         let answer: Found<Result<ReplacedNode, String>> =
-            self.inner.forwarder.tell(address, REJOIN_PATH, &order, within).await;
+            self.host().forwarder.tell(address, REJOIN_PATH, &order, within).await;
         let answer = match answer {
             Found::Node(answer) => *answer,
             _ => Err("it gave no answer".to_owned()),
@@ -238,7 +238,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         id: u64,
         mut left: Vec<OldReplica>,
     ) -> Result<(), WriteError> {
-        let (env, patience) = (&self.inner.env, Duration::from_millis(self.config().write_timeout_ms));
+        let (env, patience) = (&self.host().env, Duration::from_millis(self.config().write_timeout_ms));
         let order = postcard::to_stdvec(&Order::<C::D>::Change(removal(id))).unwrap_or_default();
         let mut end = env.now() + patience;
         while !left.is_empty() {
@@ -285,7 +285,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 let Some((to, target)) = leader else { return Some(replica) };
                 let address =
                     Address { to, cluster_id: replica.group_id, within_ms: self.config().write_timeout_ms };
-                let outcome = self.inner.forwarder.send(target, Some(replica.group), address, order).await;
+                let outcome = self.host().forwarder.send(target, Some(replica.group), address, order).await;
                 (!matches!(outcome, Outcome::Done(_))).then_some(replica)
             };
             asked.push(ask.boxed());

@@ -2,7 +2,6 @@
 //! Every other request goes to the routes for clients, or to [`Bare`] in a build without them.
 
 use std::convert::Infallible;
-use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,8 +19,9 @@ use tower_service::Service;
 
 use crate::forward::{Address, GROUP_QUERY, MAX_ADDRESS_BYTES, ORDER_PATH};
 use crate::holdings::HOLDINGS_PATH;
+use crate::host::Host;
 use crate::order::{ORDER_OVERHEAD_BYTES, Order, Outcome, carry_out};
-use crate::raft_node::Inner;
+use crate::raft_node::WeakNode;
 use crate::rejoining::REJOIN_PATH;
 use crate::{NodeTypeConfig, RaftNode, Token, values};
 
@@ -37,7 +37,7 @@ const REST_WITHIN: Duration = Duration::from_secs(2);
 /// Checks the token, if the node has one. Handles the orders of other nodes, and passes all other requests to `rest`.
 /// It does not keep the node alive.
 pub(crate) struct Served<C: NodeTypeConfig, S> {
-    node: Weak<Inner<C>>,
+    node: WeakNode<C>,
     /// The largest order that is read, with its address.
     largest: usize,
     token: Option<Token>,
@@ -46,7 +46,7 @@ pub(crate) struct Served<C: NodeTypeConfig, S> {
 
 impl<C: NodeTypeConfig, S> Served<C, S> {
     pub(crate) fn new(node: &RaftNode<C>, token: Option<Token>, rest: S) -> Self {
-        let proposal = usize::try_from(node.inner.config.max_proposal_bytes).unwrap_or(usize::MAX);
+        let proposal = usize::try_from(node.config().max_proposal_bytes).unwrap_or(usize::MAX);
         let largest = proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES);
         Self { node: node.downgrade(), largest: largest.saturating_add(MAX_ADDRESS_BYTES), token, rest }
     }
@@ -130,7 +130,7 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
 
 /// Tells another member what this node has, or takes its order to join again.
 async fn answer_member<C: NodeTypeConfig>(
-    node: Weak<Inner<C>>,
+    node: WeakNode<C>,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let is_order = request.uri().path() == REJOIN_PATH;
@@ -143,7 +143,7 @@ async fn answer_member<C: NodeTypeConfig>(
     }
     let body = timeout(REST_WITHIN, Limited::new(request.into_body(), MAX_CHANGE_BYTES).collect()).await;
     let order = body.ok().and_then(|body| serde_json::from_slice(&body.ok()?.to_bytes()).ok());
-    match (node.upgrade().map(|inner| RaftNode { inner }), order) {
+    match (node.upgrade(), order) {
         (None, _) => refusal(StatusCode::SERVICE_UNAVAILABLE, "stopped", "the node has ended"),
         (Some(node), _) if !is_order => json(&node.holdings()),
         (Some(node), Some(order)) => json(&node.take_rejoin_order(order).await),
@@ -153,7 +153,7 @@ async fn answer_member<C: NodeTypeConfig>(
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.
 async fn take_order<C: NodeTypeConfig>(
-    node: Weak<Inner<C>>,
+    node: WeakNode<C>,
     largest: usize,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
@@ -176,10 +176,10 @@ async fn take_order<C: NodeTypeConfig>(
         }
     };
     let outcome = match node.upgrade() {
-        Some(inner) => match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-            None => judge(&inner, &inner.raft, inner.cluster_id(), &body).await,
-            Some(Ok(group)) => match inner.groups().and_then(|groups| groups.replica(group)) {
-                Some(replica) => judge(&inner, &replica.raft, replica.group_id, &body).await,
+        Some(node) => match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
+            None => judge(node.host(), node.raft(), node.replica.cluster_id(), &body).await,
+            Some(Ok(group)) => match node.groups().and_then(|groups| groups.replica(group)) {
+                Some(replica) => judge(node.host(), &replica.raft, replica.group_id, &body).await,
                 None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
             },
             Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
@@ -194,7 +194,7 @@ async fn take_order<C: NodeTypeConfig>(
 /// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`, whose replica
 /// is `raft`.
 async fn judge<C: NodeTypeConfig>(
-    inner: &Inner<C>,
+    host: &Host<C>,
     raft: &Raft<C>,
     cluster_id: Option<ClusterId>,
     body: &[u8],
@@ -212,13 +212,13 @@ async fn judge<C: NodeTypeConfig>(
         };
         return Outcome::NotTaken(format!(
             "at {} there is {found}: check the addresses of the members",
-            inner.address
+            host.address
         ));
     }
     match values::decode::<Order<C::D>>(order) {
         Ok(order) => {
             let within = Duration::from_millis(address.within_ms);
-            carry_out(raft, &inner.env, &inner.counters, order, within).await
+            carry_out(raft, &host.env, &host.counters, order, within).await
         }
         Err(cause) => not_understood(cause),
     }
@@ -227,7 +227,7 @@ async fn judge<C: NodeTypeConfig>(
 /// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
 /// address.
 #[cfg(not(feature = "routes"))]
-pub(crate) struct Bare<C: NodeTypeConfig>(Weak<Inner<C>>);
+pub(crate) struct Bare<C: NodeTypeConfig>(WeakNode<C>);
 
 #[cfg(not(feature = "routes"))]
 impl<C: NodeTypeConfig> Bare<C> {
@@ -257,7 +257,7 @@ impl<C: NodeTypeConfig> Service<Request<Incoming>> for Bare<C> {
         let mut answer = Response::new(Full::default());
         let asked = request.method() == Method::GET && request.uri().path() == crate::whois::STATUS_PATH;
         match self.0.upgrade().filter(|_| asked) {
-            Some(inner) => answer = json(&RaftNode { inner }.status()),
+            Some(node) => answer = json(&node.status()),
             None => *answer.status_mut() = StatusCode::NOT_FOUND,
         }
         future::ready(Ok(answer))

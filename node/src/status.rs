@@ -227,7 +227,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             if id == own.id {
                 return myself.clone();
             }
-            let found = self.inner.env.timeout(ASKED_WITHIN, self.inner.forwarder.whois(&address)).await;
+            let found = self.host().env.timeout(ASKED_WITHIN, self.host().forwarder.whois(&address)).await;
             let error = match found.unwrap_or(Found::Silent) {
                 Found::Node(status) if status.id == id => {
                     return FoundNode { id, address, status: Some(*status), error: None };
@@ -249,37 +249,38 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// The node's view of itself and its cluster.
     pub fn status(&self) -> NodeStatus {
-        let inner = &self.inner;
-        let metrics = inner.raft.metrics().borrow().clone();
-        let standing = inner.standing.borrow().clone();
+        let (replica, host) = (&self.replica, self.host());
+        let metrics = replica.raft.metrics().borrow().clone();
+        let standing = replica.standing.borrow().clone();
         let mut status = NodeStatus {
             id: metrics.id,
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_version: Some(ClusterVersion::NEWEST.0),
-            address: inner.address.clone(),
-            role: role(&metrics, &standing, &inner.waiting()).to_owned(),
-            cluster: inner.cluster_name.clone(),
-            cluster_id: inner.cluster_id().map(|id| id.to_string()),
-            store_id: inner.raft.replica().store_id.to_string(),
-            memory_budget_bytes: inner.config.memory_budget_bytes,
+            address: host.address.clone(),
+            role: role(&metrics, &standing, &replica.waiting()).to_owned(),
+            cluster: host.cluster_name.clone(),
+            cluster_id: replica.cluster_id().map(|id| id.to_string()),
+            store_id: replica.raft.replica().store_id.to_string(),
+            memory_budget_bytes: host.config.memory_budget_bytes,
             memory_held_bytes: metrics.held_bytes,
-            snapshot_transfers: inner.transfers.list().into_iter().map(Into::into).collect(),
-            uptime_s: inner.env.now().since(inner.started).as_secs(),
-            writes: inner.counters.writes(),
-            write_time_us: inner.counters.write_time_us(),
+            snapshot_transfers: host.transfers.list().into_iter().map(Into::into).collect(),
+            uptime_s: host.env.now().since(host.started).as_secs(),
+            writes: host.counters.writes(),
+            write_time_us: host.counters.write_time_us(),
             stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
-            disk: (inner.disk)(),
+            disk: (host.disk)(),
             waiting_for: self.waiting_for(&metrics, &standing),
-            details: (inner.details)(),
+            details: replica.own().map(|own| (own.details)()).unwrap_or_default(),
             ..NodeStatus::default()
         };
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
-        if metrics.misfit.is_none() {
+        if metrics.misfit.is_none() && replica.own().is_some() {
             status.waiting_for.extend(self.misfits_in_groups());
         }
         if standing != Standing::Member {
-            let listed = inner.listed.iter().map(|(id, node)| (*id, node.addr.clone()));
+            let listed = replica.own().into_iter().flat_map(|own| &own.listed);
+            let listed = listed.map(|(id, node)| (*id, node.addr.clone()));
             let listed =
                 listed.map(|(id, address)| MemberStatus { id, address, voter: true, ..Default::default() });
             status.members = listed.collect();
@@ -296,7 +297,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         status.snapshot_index = metrics.snapshot.index();
         status.purged_index = metrics.purged.index();
         status.members = members(&metrics);
-        let traffic = inner.traffic.list();
+        let traffic = host.traffic.list();
         for member in &mut status.members {
             member.answer_us = traffic.get(&member.id).and_then(|sent| sent.append.answers.quantile(0.5));
         }
@@ -305,7 +306,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Why this node takes no part in its cluster or group, if it does not, and what to do.
     fn misfit(&self, metrics: &RaftMetrics<C>) -> Option<String> {
-        misfit::advice(metrics, self.inner.group.as_ref().map(|group| group.number))
+        misfit::advice(metrics, self.replica.group())
     }
 
     /// The same for the node's other groups.
@@ -322,9 +323,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Why the node should be sent no requests, if it should not.
     pub fn why_not_ready(&self) -> Option<String> {
-        let metrics = self.inner.raft.metrics().borrow().clone();
+        let metrics = self.raft().metrics().borrow().clone();
         if let Some(fatal) = &metrics.fatal {
-            return Some(self.inner.why_stopped(fatal.clone()).to_string());
+            return Some(self.host().why_stopped(fatal.clone()).to_string());
         }
         if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
             return Some(reason);
@@ -347,8 +348,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         if let Some(reason) = self.why_not_ready() {
             return Err(reason);
         }
-        let read = self.inner.raft.ensure_linearizable(ReadPolicy::Follower);
-        match self.inner.env.timeout(READY_WITHIN, read).await {
+        let read = self.raft().ensure_linearizable(ReadPolicy::Follower);
+        match self.host().env.timeout(READY_WITHIN, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(ReadIndexError::Overloaded)) => Ok(()),
             Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
@@ -362,15 +363,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor forward
     /// requests.
     pub fn why_no_member(&self) -> Option<String> {
-        if let Standing::Excluded(reason) = &*self.inner.standing.borrow() {
+        if let Standing::Excluded(reason) = &*self.replica.standing.borrow() {
             return Some(reason.clone());
         }
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
-        if let Some(group) = self.inner.group.as_ref().filter(|_| metrics.removed) {
+        if let Some(group) = self.replica.group().filter(|_| metrics.removed) {
             return Some(format!(
-                "node {} was removed from the group {}; it may join again",
-                metrics.id, group.number
+                "node {} was removed from the group {group}; it may join again",
+                metrics.id
             ));
         }
         metrics.removed.then(|| {
@@ -388,18 +389,18 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Why this node knows no leader.
     pub fn why_no_leader(&self) -> String {
-        if let Some(misfit) = self.misfit(&self.inner.raft.metrics().borrow()) {
+        if let Some(misfit) = self.misfit(&self.raft().metrics().borrow()) {
             return misfit;
         }
-        match &*self.inner.standing.borrow() {
-            Standing::Arriving => self.inner.waiting().sentence(),
+        match &*self.replica.standing.borrow() {
+            Standing::Arriving => self.replica.waiting().sentence(),
             _ => format!("no leader is known; {}", self.why_no_quorum()),
         }
     }
 
     /// What a quorum is, and who is missing, as far as this node knows.
     pub fn why_no_quorum(&self) -> String {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         if let Some(too_far) = self.too_far() {
             return too_far;
@@ -419,9 +420,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// The node whose answers take longer than the election timeouts allow, if there is one.
     fn too_far(&self) -> Option<String> {
-        let config = &self.inner.config;
+        let config = &self.host().config;
         let (min, max) = (config.election_timeout_min_ms, config.election_timeout_max_ms);
-        let round_trips = self.inner.troubles.as_ref()?.round_trips();
+        let round_trips = self.host().troubles.as_ref()?.round_trips();
         let (id, time) = round_trips.into_iter().max_by_key(|(_, time)| *time)?;
         let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         (time >= min).then(|| {
@@ -435,7 +436,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Adds the unreachable members to `reason`, because they are usually the cause.
     pub(crate) fn with_the_missing(&self, reason: String) -> String {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         match self.missing(&metrics) {
             missing if missing.is_empty() => reason,
@@ -445,7 +446,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// The members that the network cannot reach or that do not answer the leader, each with the reason if it is known.
     fn missing(&self, metrics: &RaftMetrics<C>) -> Vec<String> {
-        let troubles = self.inner.troubles.as_ref().map(Troubles::list).unwrap_or_default();
+        let troubles = self.host().troubles.as_ref().map(Troubles::list).unwrap_or_default();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
         let nodes = metrics.membership.membership.nodes();
         let others = nodes.keys().filter(|id| **id != metrics.id);
@@ -458,7 +459,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Where the leader is found, if it is known and is another node.
     pub fn leader_elsewhere(&self) -> Option<String> {
-        let metrics = self.inner.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         let leader = metrics.current_leader.filter(|id| *id != metrics.id)?;
         address_of(&metrics, leader)
@@ -466,10 +467,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     fn waiting_for(&self, metrics: &RaftMetrics<C>, standing: &Standing) -> Vec<String> {
         match (&metrics.fatal, standing) {
-            (Some(fatal), _) => vec![self.inner.why_stopped(fatal.clone()).to_string()],
+            (Some(fatal), _) => vec![self.host().why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
-            (None, Standing::Arriving) => match self.inner.waiting().sentences() {
-                sentences if sentences.is_empty() => vec![self.inner.waiting().sentence()],
+            (None, Standing::Arriving) => match self.replica.waiting().sentences() {
+                sentences if sentences.is_empty() => vec![self.replica.waiting().sentence()],
                 sentences => sentences,
             },
             (None, Standing::Member) if metrics.removed => Vec::new(),
@@ -480,7 +481,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
             }
             (None, Standing::Member) => {
-                let troubles = self.inner.troubles.as_ref().map(Troubles::list).unwrap_or_default();
+                let troubles = self.host().troubles.as_ref().map(Troubles::list).unwrap_or_default();
                 let waits = metrics.followers.iter().filter_map(|(id, follower)| match troubles.get(id) {
                     _ if !follower.reachable => Some(format!("for node {id}, from which no answer comes")),
                     Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),

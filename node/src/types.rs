@@ -8,12 +8,12 @@ use std::marker::PhantomData;
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::BasicNode;
 
-use crate::App;
+use crate::Protocol;
 
 /// The types of a node that runs `A`: proposals are its commands, node ids are `u64`, a node is its address.
 pub struct NodeTypes<A>(PhantomData<fn() -> A>);
 
-impl<A: App> RaftTypeConfig for NodeTypes<A> {
+impl<A: Protocol> RaftTypeConfig for NodeTypes<A> {
     type D = A::Command;
     type R = A::Reply;
     type NodeId = u64;

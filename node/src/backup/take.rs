@@ -44,7 +44,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
         };
         let head = Head {
-            cluster: self.inner.cluster_name.clone(),
+            cluster: self.host().cluster_name.clone(),
             // The content has the form of this version.
             cluster_version: snapshot.meta.membership.membership.version().0,
             last_log_id,
@@ -81,7 +81,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             // New metrics only shorten the pause. If the node has ended, the next order reports it.
             let shown = metrics.borrow().snapshot;
             let changed = metrics.wait_for(|metrics| metrics.snapshot != shown);
-            let _ = self.inner.env.timeout(PAUSE, changed).await;
+            let _ = self.host().env.timeout(PAUSE, changed).await;
         }
     }
 }

@@ -1,47 +1,108 @@
-//! Starts a node from its builder: the listener, the core, the server, and then forming or joining the cluster.
+//! Starts a node from its settings, in these steps: listener, network, core, groups, forming or joining the cluster, server.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::panic::AssertUnwindSafe;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
-use openraft_adapters::{Env, Identity, RaftNetworkFactory, panic_text};
+use openraft_adapters::{Env, IdentityStore, RaftLogStorage, RaftStateMachine, TaskHandle, panic_text};
 use openraft_core::formation::Formation;
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts};
 use openraft_engine::{BasicNode, ClusterVersion};
-use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget};
-use openraft_network_http::{HttpNetwork, RaftSlot, ServerParts, SnapshotTransfers, Tls, TlsMode, Traffic};
+use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
+use openraft_network_http::{HttpNetwork, ServerParts, Tls, TlsMode};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use super::early::{self, Early};
-use super::{GroupParts, NodeBuilder, OfParts};
+use super::network::Network;
+use super::{GroupParts, OfParts, Settings};
 use crate::arrival::{Arrival, Surroundings, Waiting};
 use crate::forward::Forwarder;
+use crate::host::{Host, Open, ServerTask};
 use crate::metrics::Counters;
-use crate::parts::NodeNetwork;
-use crate::raft_node::{Inner, Open, ServerTask};
 use crate::rejoining::{Note, Rejoining};
+use crate::replica::{OwnGroup, Replica, WhichGroup};
 use crate::served::Served;
+use crate::status::DiskCounters;
 use crate::{NodeStatus, NodeTypeConfig, RaftNode, StartError, check};
 
-impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
-    /// Binds, opens the parts when that has succeeded, and starts.
-    pub(super) async fn start_with(
-        self,
+/// Where a node is.
+struct Addresses {
+    listens_at: String,
+    /// Where the other nodes reach it.
+    advertised: String,
+    /// The nodes that form the cluster. Empty if this node joins.
+    list: BTreeMap<u64, BasicNode>,
+}
+
+/// A node whose port is bound and whose store is open. Its methods are the remaining steps of the start. Those that wait take
+/// `&mut self`, because the settings are not `Sync`.
+struct Starting<C: NodeTypeConfig> {
+    id: u64,
+    settings: Settings<C>,
+    addresses: Addresses,
+    env: Env,
+    identity: Arc<dyn IdentityStore<C>>,
+    network: Network<C>,
+    rejoining: Arc<Rejoining>,
+}
+
+/// The task that forms or joins the cluster, and what it reports.
+struct Arriving<C: NodeTypeConfig> {
+    task: TaskHandle,
+    formation: Arc<Formation<C>>,
+    standing: watch::Receiver<Standing>,
+    waiting: Waiting,
+}
+
+impl<C: NodeTypeConfig> Settings<C> {
+    /// Binds, opens the parts of `machine` when that has succeeded, and starts.
+    pub(super) async fn start<M>(
+        mut self,
         id: u64,
+        machine: M,
         open: impl AsyncFnOnce(M) -> Result<OfParts<C>, StartError>,
     ) -> Result<RaftNode<C>, StartError> {
         check::runtime()?;
         self.config.validate()?;
+        let (listener, addresses) = self.bind(id).await?;
+        let OfParts { identity, log, state_machine, groups, disk, dir } = open(machine).await?;
+        let note = read_note(dir.as_deref())?;
+        if let Some(tls) = &self.tls {
+            let cluster = &identity.identity().cluster_name;
+            tls.check_cluster_name(cluster).map_err(|error| StartError::Incomplete(error.to_string()))?;
+        }
+        let mut starting = Starting {
+            id,
+            env: self.env.take().unwrap_or_else(Env::tokio),
+            network: self.network(&identity, &addresses.list),
+            rejoining: Rejoining::new(dir, self.promote),
+            settings: self,
+            addresses,
+            identity,
+        };
+        let (listener, raft) = starting.start_core(listener, log, state_machine).await?;
+        let groups = starting.start_groups(groups, &raft).await?;
+        let arriving = starting.arrive(&raft, groups.clone(), note);
+        let (formation, join) = (arriving.formation.clone(), starting.admission(&raft));
+        let node = starting.node(raft, groups, arriving, join.clone(), disk);
+        starting.serve(&node, listener, formation, join);
+        Ok(node)
+    }
+
+    /// Checks the addresses, and listens.
+    async fn bind(&mut self, id: u64) -> Result<(TcpListener, Addresses), StartError> {
         if self.cluster.is_empty() == self.join.is_empty() {
             return Err(StartError::Incomplete(
                 "give either cluster(), to form a new one, or join(), to become a member of one that exists"
                     .to_owned(),
             ));
         }
-        let list = check::list(id, self.cluster)?;
+        let list = check::list(id, mem::take(&mut self.cluster))?;
         if !check::is_exact_in_json(id) {
             tracing::warn!(
                 id,
@@ -49,226 +110,237 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
                  with another"
             );
         }
-        let own = list.get(&id).map(|node| node.addr.clone());
+        let given = list.get(&id).map(|node| node.addr.clone()).or(self.advertise.take());
         let (listener, listens_at) =
-            bind(self.listener, self.listen.or(own.clone()).or(self.advertise.clone())).await?;
-        let address = own.or(self.advertise).unwrap_or_else(|| listens_at.clone());
-        check::reachable(&format!("node {id}"), &address)?;
-        check::members(&address, &self.join)?;
+            listen(self.listener.take(), self.listen.take().or(given.clone())).await?;
+        let advertised = given.unwrap_or_else(|| listens_at.clone());
+        check::reachable(&format!("node {id}"), &advertised)?;
+        check::members(&advertised, &self.join)?;
+        Ok((listener, Addresses { listens_at, advertised, list }))
+    }
+}
 
-        let OfParts { identity, log, state_machine, groups, disk, dir } = open(self.machine).await?;
-        let note = match &dir {
-            Some(dir) => {
-                Note::read(dir).map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?
-            }
-            None => None,
-        };
-        let rejoining = Rejoining::new(dir, self.promote);
-        if let Some(tls) = &self.tls {
-            let cluster = &identity.identity().cluster_name;
-            tls.check_cluster_name(cluster).map_err(|error| StartError::Incomplete(error.to_string()))?;
-        }
-        let env = self.env.unwrap_or_else(Env::tokio);
-        let transfers = SnapshotTransfers::new(self.snapshots);
-        let http = || {
-            let mut network = HttpNetwork::new(identity.clone(), self.options.clone());
-            if let Some(tls) = &self.tls {
-                network = network.with_tls(tls.clone());
-            }
-            if let Some(resolver) = &self.resolver {
-                network = network.with_resolver(resolver.clone());
-            }
-            network
-        };
-        // For requests that are no messages of Raft.
-        let dialer = http().dialer();
-        let (network, of_groups, troubles, traffic): (Arc<dyn NodeNetwork<C>>, _, _, _) = match &self.network
-        {
-            Some(network) => (network.clone(), None, None, Traffic::default()),
-            None => {
-                let network = http().with_transfers(transfers.clone());
-                network.look_also_at(&list);
-                let (troubles, traffic) = (network.troubles(), network.traffic());
-                (Arc::new(network.clone()), Some(network), Some(troubles), traffic)
-            }
-        };
-        // This network connects only to the given address. It is for checking that a node answers there.
-        let strict: Arc<dyn RaftNetworkFactory<C>> = match self.network {
-            Some(_) => network.clone(),
-            None => Arc::new(http()),
-        };
-        // A node that joins again helps nobody to form a cluster.
-        let founders = if note.is_some() { BTreeMap::new() } else { list.clone() };
-        let formation = Arc::new(Formation::new(identity.clone(), founders));
-        let Identity { replica, cluster_name, .. } = identity.identity();
-        let slot = RaftSlot::with_transfers(transfers.clone());
+impl<C: NodeTypeConfig> Starting<C> {
+    /// Starts the replica of the group 0. If that has to wait for a snapshot, the port says so meanwhile.
+    async fn start_core(
+        &mut self,
+        listener: TcpListener,
+        log: Arc<dyn RaftLogStorage<C>>,
+        state_machine: Box<dyn RaftStateMachine<C>>,
+    ) -> Result<(TcpListener, Raft<C>), StartError> {
         let parts = RaftParts {
-            config: self.config.clone(),
-            replica,
-            env: env.clone(),
-            network: network.clone(),
+            config: self.settings.config.clone(),
+            replica: self.identity.identity().replica,
+            env: self.env.clone(),
+            network: self.network.peers.clone(),
             log,
             state_machine,
         };
         let (listener, early_listener) = early::twice(listener)
-            .map_err(|source| StartError::Listen { address: listens_at.clone(), source })?;
+            .map_err(|source| StartError::Listen { address: self.addresses.listens_at.clone(), source })?;
         let (report, cause) = watch::channel(String::new());
         let early = Early {
-            token: self.token.clone(),
-            own_paths: self.own_paths,
-            largest: usize::try_from(self.config.max_proposal_bytes).unwrap_or(usize::MAX),
+            token: self.settings.token.clone(),
+            own_paths: self.settings.own_paths.clone(),
+            largest: usize::try_from(self.settings.config.max_proposal_bytes).unwrap_or(usize::MAX),
             cause,
-            status: NodeStatus { address: address.clone(), ..NodeStatus::default() },
+            status: NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() },
         };
+        let (limits, tls) = (self.settings.limits.clone(), self.settings.tls.clone());
+        let answering = early.serve(early_listener, self.identity.clone(), limits, tls).boxed();
         let raft = tokio::select! {
             biased;
             started = Raft::start_reporting(parts, report) => started,
-            never = early.serve(early_listener, identity.clone(), self.limits.clone(), self.tls.clone()).boxed() => match never {},
+            never = answering => match never {},
         };
-        let raft = raft.map_err(|error| StartError::Node { id, reason: error.to_string() })?;
+        Ok((listener, raft.map_err(|error| StartError::Node { id: self.id, reason: error.to_string() })?))
+    }
 
-        let groups = match groups.zip(of_groups) {
-            Some((GroupParts { store, state_machines }, network)) => {
-                let (address, mailboxes) = (BasicNode::new(address.clone()), Arc::new(slot.clone()));
-                let mut parts =
-                    MultiParts::new(id, address, store, Arc::new(network), mailboxes, state_machines);
-                (parts.cluster_name, parts.config) = (cluster_name.clone(), self.config.clone());
-                parts.config.rest_ms =
-                    parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
-                parts.env = env.clone();
-                parts.spread_leaders = self.spread_leaders;
-                let metrics = raft.metrics();
-                parts.version = Arc::new(move || {
-                    let metrics = metrics.borrow();
-                    let is_committed = metrics.membership.log_id <= metrics.committed;
-                    if is_committed { metrics.membership.membership.version() } else { ClusterVersion::FIRST }
-                });
-                parts.budget = SharedBudget::new(self.config.memory_budget_bytes);
-                parts.probe = Some((strict.clone(), |node| node.addr.clone()));
-                let metrics = raft.metrics();
-                parts.members = Arc::new(move || {
-                    let metrics = metrics.borrow();
-                    let nodes = metrics.membership.membership.nodes();
-                    let addresses = nodes.iter().map(|(id, member)| (*id, member.node.clone()));
-                    (!nodes.is_empty()).then(|| addresses.collect())
-                });
-                let started = MultiRaft::start(parts).await;
-                Some(started.map_err(|error| StartError::Node { id, reason: error.to_string() })?)
-            }
-            None => None,
+    /// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of the group 0.
+    async fn start_groups(
+        &mut self,
+        groups: Option<GroupParts<C>>,
+        raft: &Raft<C>,
+    ) -> Result<Option<MultiRaft<C>>, StartError> {
+        let Some((GroupParts { store, state_machines }, network)) = groups.zip(self.network.http.clone())
+        else {
+            return Ok(None);
         };
+        let (address, mailboxes) = (self.me(), Arc::new(self.network.slot.clone()));
+        let mut parts =
+            MultiParts::new(self.id, address, store, Arc::new(network), mailboxes, state_machines);
+        parts.cluster_name = self.identity.identity().cluster_name;
+        parts.config = self.settings.config.clone();
+        parts.config.rest_ms =
+            parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
+        parts.env = self.env.clone();
+        parts.spread_leaders = self.settings.spread_leaders;
+        parts.budget = SharedBudget::new(parts.config.memory_budget_bytes);
+        parts.probe = Some((self.network.strict.clone(), |node| node.addr.clone()));
+        let metrics = raft.metrics();
+        parts.version = Arc::new(move || {
+            let metrics = metrics.borrow();
+            let is_committed = metrics.membership.log_id <= metrics.committed;
+            if is_committed { metrics.membership.membership.version() } else { ClusterVersion::FIRST }
+        });
+        let metrics = raft.metrics();
+        parts.members = Arc::new(move || {
+            let metrics = metrics.borrow();
+            let nodes = metrics.membership.membership.nodes();
+            let addresses = nodes.iter().map(|(id, member)| (*id, member.node.clone()));
+            (!nodes.is_empty()).then(|| addresses.collect())
+        });
+        let started = MultiRaft::start(parts).await;
+        started.map(Some).map_err(|error| StartError::Node { id: self.id, reason: error.to_string() })
+    }
 
-        // Do this before the server starts, because the answers to forming peers depend on it.
+    /// Begins to form or join the cluster. With a `note`, the node joins again. Call this before the server starts, because the
+    /// answers to forming peers depend on it.
+    fn arrive(&self, raft: &Raft<C>, groups: Option<MultiRaft<C>>, note: Option<Note>) -> Arriving<C> {
+        let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
+        // A node that joins again helps nobody to form a cluster.
+        let founders = if note.is_some() { BTreeMap::new() } else { list.clone() };
+        let formation = Arc::new(Formation::new(self.identity.clone(), founders));
         if raft.is_initialized() {
-            formation.set_formed_of(&raft);
+            formation.set_formed_of(raft);
             let membership = raft.metrics().borrow().membership.membership.clone();
-            if let Some(reason) = check::unused(&list, &self.join, &membership) {
+            if let Some(reason) = check::unused(list, join, &membership) {
                 tracing::info!(id, "{reason}");
             }
         }
-        let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node.clone());
-        let given: Vec<BasicNode> = others.chain(self.join.iter().cloned()).collect();
-        let me = BasicNode::new(address.clone());
+        let identity = self.identity.clone();
         let arrival = match note {
-            Some(note) => Arrival::Joining(note.joining(identity.clone(), me)),
-            None if self.join.is_empty() => Arrival::Forming,
-            None => Arrival::Joining(Joining::new(identity.clone(), me, self.join, self.promote)),
+            Some(note) => Arrival::Joining(note.joining(identity, self.me())),
+            None if join.is_empty() => Arrival::Forming,
+            None => Arrival::Joining(Joining::new(identity, self.me(), join.clone(), self.settings.promote)),
         };
         let waiting = match &arrival {
             Arrival::Forming => Waiting::Forming(formation.status(), list.clone()),
             Arrival::Joining(joining) => Waiting::Joining(joining.waiting()),
         };
+        let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node);
         let with = Surroundings {
             raft: raft.clone(),
             formation: formation.clone(),
-            network,
-            env: env.clone(),
-            identity: identity.clone(),
-            me: BasicNode::new(address.clone()),
-            given,
-            dialer: dialer.clone(),
-            token: self.token.clone(),
-            groups: groups.clone(),
-            rejoining: rejoining.clone(),
+            network: self.network.peers.clone(),
+            env: self.env.clone(),
+            identity: self.identity.clone(),
+            me: self.me(),
+            given: others.chain(join).cloned().collect(),
+            dialer: self.network.dialer.clone(),
+            token: self.settings.token.clone(),
+            groups,
+            rejoining: self.rejoining.clone(),
         };
-        let (standing_tx, standing) = watch::channel(with.standing());
-        let arriving = with.arrive(arrival, standing_tx);
-        let arriving = env.spawn("arrival", or_end(raft.clone(), "forming or joining the cluster", arriving));
-        let admission = Admission::new(identity.clone(), raft.clone());
-        let mut admission = admission.verify_by(strict, |node| node.addr.clone());
-        if let Some(condition) = self.condition {
-            admission = admission.admit_if(condition);
-        }
-        let join = Arc::new(admission);
-        let counters = Counters::new();
-        let (stop, stopped) = watch::channel(false);
-        let node = RaftNode {
-            inner: Arc::new(Inner {
-                raft: raft.clone(),
-                config: self.config,
-                cluster_name,
-                listed: list,
-                started: env.now(),
-                standing,
-                waiting,
-                troubles,
-                traffic,
-                counters: counters.clone(),
-                transfers: transfers.clone(),
-                disk,
-                details: self.details,
-                forwarder: Forwarder::new(env.clone(), dialer, self.token.clone()),
-                rejoining,
-                removing: tokio::sync::Mutex::new(()),
-                stop,
-                open: Mutex::new(Some(Open {
-                    identity: identity.clone(),
-                    formation: formation.clone(),
-                    join: join.clone(),
-                    arriving,
-                    _leaders: counters.watch_leaders(&raft),
-                    groups,
-                    server: None,
-                })),
-                group: None,
-                env: env.clone(),
-                address,
-            }),
+        let (report, standing) = watch::channel(with.standing());
+        let arriving = or_end(raft.clone(), "forming or joining the cluster", with.arrive(arrival, report));
+        Arriving { task: self.env.spawn("arrival", arriving), formation, standing, waiting }
+    }
+
+    /// What answers nodes that ask to join.
+    fn admission(&mut self, raft: &Raft<C>) -> Arc<Admission<C>> {
+        let admission = Admission::new(self.identity.clone(), raft.clone());
+        let admission = admission.verify_by(self.network.strict.clone(), |node| node.addr.clone());
+        Arc::new(match self.settings.condition.take() {
+            Some(condition) => admission.admit_if(condition),
+            None => admission,
+        })
+    }
+
+    /// Puts the running parts together. From now on, they end when the node is dropped.
+    fn node(
+        &self,
+        raft: Raft<C>,
+        groups: Option<MultiRaft<C>>,
+        arriving: Arriving<C>,
+        join: Arc<Admission<C>>,
+        disk: DiskCounters,
+    ) -> RaftNode<C> {
+        let (counters, http) = (Counters::new(), self.network.http.as_ref());
+        let open = Open {
+            identity: self.identity.clone(),
+            formation: arriving.formation,
+            join,
+            arriving: arriving.task,
+            _leaders: counters.watch_leaders(&raft),
+            groups,
+            server: None,
         };
+        let (dialer, token) = (self.network.dialer.clone(), self.settings.token.clone());
+        let host = Arc::new(Host {
+            env: self.env.clone(),
+            config: self.settings.config.clone(),
+            address: self.addresses.advertised.clone(),
+            cluster_name: self.identity.identity().cluster_name,
+            started: self.env.now(),
+            troubles: http.map(HttpNetwork::troubles),
+            traffic: http.map(HttpNetwork::traffic).unwrap_or_default(),
+            counters,
+            transfers: self.network.transfers.clone(),
+            disk,
+            forwarder: Forwarder::new(self.env.clone(), dialer, token),
+            rejoining: self.rejoining.clone(),
+            removing: tokio::sync::Mutex::new(()),
+            stop: watch::Sender::new(false),
+            open: Mutex::new(Some(open)),
+        });
+        let own = OwnGroup { listed: self.addresses.list.clone(), details: self.settings.details.clone() };
+        let (standing, arrival) = (arriving.standing, arriving.waiting);
+        RaftNode { replica: Arc::new(Replica { host, raft, standing, arrival, of: WhichGroup::Own(own) }) }
+    }
+
+    /// Starts the server, for peers and clients.
+    fn serve(
+        self,
+        node: &RaftNode<C>,
+        listener: TcpListener,
+        formation: Arc<Formation<C>>,
+        join: Arc<Admission<C>>,
+    ) {
+        let Self { id, settings, addresses, env, identity, network, .. } = self;
         #[cfg(feature = "routes")]
         let rest = crate::routes::router(
-            &node,
-            self.routes.map(|routes| routes(&node)),
-            self.clients.map(|routes| routes(&node)),
+            node,
+            settings.routes.map(|routes| routes(node)),
+            settings.clients.map(|routes| routes(node)),
         );
         #[cfg(not(feature = "routes"))]
-        let rest = crate::served::Bare::new(&node);
-        slot.set(Arc::new(raft.clone()));
-        let open_to = open_to(self.tls.as_ref(), self.token.is_some());
+        let rest = crate::served::Bare::new(node);
+        network.slot.set(Arc::new(node.raft().clone()));
+        let open_to = open_to(settings.tls.as_ref(), settings.token.is_some());
         let parts = ServerParts {
             identity,
-            raft: slot,
+            raft: network.slot,
             formation,
             join,
-            app: Served::new(&node, self.token, rest),
-            limits: self.limits,
+            app: Served::new(node, settings.token, rest),
+            limits: settings.limits,
         };
-        let (ended_tx, ended) = oneshot::channel();
-        let serving =
-            openraft_network_http::serve_with_tls(listener, parts, self.tls.clone(), until(stopped));
-        let serving = or_end(raft, "the server", serving);
+        let (report, ended) = oneshot::channel();
+        let stopped = until(node.host().stop.subscribe());
+        let serving = openraft_network_http::serve_with_tls(listener, parts, settings.tls, stopped);
+        let serving = or_end(node.raft().clone(), "the server", serving);
         let task = env.spawn("server", async move {
             serving.await;
             // The receiver may have been dropped.
-            let _ = ended_tx.send(());
+            let _ = report.send(());
         });
-        if let Some(open) = node.inner.open().as_mut() {
+        if let Some(open) = node.host().open().as_mut() {
             open.server = Some(ServerTask { task, ended });
         }
-        tracing::info!(id, listen = %listens_at, address = %node.inner.address, "the node answers");
+        tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node answers");
         tracing::info!(id, "{open_to}");
-        Ok(node)
     }
+
+    fn me(&self) -> BasicNode {
+        BasicNode::new(self.addresses.advertised.clone())
+    }
+}
+
+/// The note by which the node joins its cluster again, if its directory has one.
+fn read_note(dir: Option<&Path>) -> Result<Option<Note>, StartError> {
+    let Some(dir) = dir else { return Ok(None) };
+    Note::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
 }
 
 /// Describes who may use the node, for the log.
@@ -305,7 +377,7 @@ async fn or_end<C: NodeTypeConfig>(raft: Raft<C>, what: &str, task: impl Future<
 
 /// Returns the listener and its address. A host name is kept, because other nodes and the condition for admission use
 /// it. Port 0 is replaced by the real port.
-async fn bind(
+async fn listen(
     listener: Option<TcpListener>,
     listen: Option<String>,
 ) -> Result<(TcpListener, String), StartError> {

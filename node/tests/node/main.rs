@@ -13,6 +13,8 @@ mod certificates;
 mod clusters;
 #[cfg(feature = "sled")]
 mod groups;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod handles;
 mod http;
 #[cfg(feature = "sled")]
 mod offline;

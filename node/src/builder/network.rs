@@ -1,0 +1,56 @@
+//! The connections of a node to the others, as its settings describe them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use openraft_adapters::{IdentityStore, RaftNetworkFactory};
+use openraft_engine::BasicNode;
+use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers};
+
+use super::Settings;
+use crate::NodeTypeConfig;
+use crate::parts::NodeNetwork;
+
+pub(super) struct Network<C: NodeTypeConfig> {
+    /// Carries the messages of the group 0, and those to form and to join a cluster.
+    pub(super) peers: Arc<dyn NodeNetwork<C>>,
+    /// The same, unless the application has given a network of its own. Only this one carries other groups.
+    pub(super) http: Option<HttpNetwork<C>>,
+    /// Connects only to the address that it is given. It is for checking that a node answers there.
+    pub(super) strict: Arc<dyn RaftNetworkFactory<C>>,
+    /// For requests that are no messages of Raft.
+    pub(super) dialer: Dialer,
+    pub(super) transfers: SnapshotTransfers,
+    /// Where the server finds the replicas.
+    pub(super) slot: RaftSlot<C>,
+}
+
+impl<C: NodeTypeConfig> Settings<C> {
+    /// Opens no connection yet. A node in `list` is also looked for at the address that it has there.
+    pub(super) fn network(
+        &self,
+        identity: &Arc<dyn IdentityStore<C>>,
+        list: &BTreeMap<u64, BasicNode>,
+    ) -> Network<C> {
+        let transfers = SnapshotTransfers::new(self.snapshots.clone());
+        let (dialer, slot) = (self.http(identity).dialer(), RaftSlot::with_transfers(transfers.clone()));
+        if let Some(own) = &self.network {
+            return Network { peers: own.clone(), http: None, strict: own.clone(), dialer, transfers, slot };
+        }
+        let http = self.http(identity).with_transfers(transfers.clone());
+        http.look_also_at(list);
+        let strict = Arc::new(self.http(identity));
+        Network { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
+    }
+
+    fn http(&self, identity: &Arc<dyn IdentityStore<C>>) -> HttpNetwork<C> {
+        let mut network = HttpNetwork::new(identity.clone(), self.options.clone());
+        if let Some(tls) = &self.tls {
+            network = network.with_tls(tls.clone());
+        }
+        if let Some(resolver) = &self.resolver {
+            network = network.with_resolver(resolver.clone());
+        }
+        network
+    }
+}

@@ -1,0 +1,97 @@
+//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and its groups.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft_adapters::{Env, FormationServer, IdentityStore, JoinServer, TaskHandle};
+use openraft_core::{Config, Fatal, LeadershipGuard};
+use openraft_engine::Timestamp;
+use openraft_multi::MultiRaft;
+use openraft_network_http::{SnapshotTransfers, Traffic, Troubles};
+use tokio::sync::{oneshot, watch};
+
+use crate::NodeTypeConfig;
+use crate::forward::Forwarder;
+use crate::metrics::Counters;
+use crate::rejoining::Rejoining;
+use crate::status::DiskCounters;
+
+/// A reference to the host does not keep the node running. Only the [`Replica`](crate::replica::Replica) of the group 0 does.
+pub(crate) struct Host<C: NodeTypeConfig> {
+    pub(crate) env: Env,
+    pub(crate) config: Config,
+    /// The address at which the other nodes reach this one.
+    pub(crate) address: String,
+    pub(crate) cluster_name: String,
+    pub(crate) started: Timestamp,
+    /// The peers that cannot be reached or refuse messages. `None` if the network does not report them.
+    pub(crate) troubles: Option<Troubles<u64>>,
+    /// What this node sends to its peers.
+    pub(crate) traffic: Traffic<u64>,
+    /// What this node counts for its metrics.
+    pub(crate) counters: Arc<Counters>,
+    /// The snapshots that this node exchanges with others.
+    pub(crate) transfers: SnapshotTransfers,
+    /// What the node has written to its disk.
+    pub(crate) disk: DiskCounters,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) rejoining: Arc<Rejoining>,
+    /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
+    pub(crate) removing: tokio::sync::Mutex<()>,
+    /// Tells the server to finish its requests and end.
+    pub(crate) stop: watch::Sender<bool>,
+    /// `None` after [`close`](Self::close).
+    pub(crate) open: Mutex<Option<Open<C>>>,
+}
+
+/// The values that use the store. A shutdown drops them, so the directory may be opened again even if there are still handles to
+/// the node.
+pub(crate) struct Open<C: NodeTypeConfig> {
+    pub(crate) identity: Arc<dyn IdentityStore<C>>,
+    pub(crate) formation: Arc<dyn FormationServer<C>>,
+    pub(crate) join: Arc<dyn JoinServer<C>>,
+    pub(crate) arriving: TaskHandle,
+    /// Counts the changes of the leader.
+    pub(crate) _leaders: LeadershipGuard<C>,
+    /// `None` if the node can have only its own group.
+    pub(crate) groups: Option<MultiRaft<C>>,
+    pub(crate) server: Option<ServerTask>,
+}
+
+/// The server's task, and a receiver that completes when the task has ended.
+pub(crate) struct ServerTask {
+    pub(crate) task: TaskHandle,
+    pub(crate) ended: oneshot::Receiver<()>,
+}
+
+impl<C: NodeTypeConfig> Drop for Open<C> {
+    fn drop(&mut self) {
+        self.arriving.abort();
+        if let Some(server) = &self.server {
+            server.task.abort();
+        }
+    }
+}
+
+impl<C: NodeTypeConfig> Host<C> {
+    pub(crate) fn open(&self) -> MutexGuard<'_, Option<Open<C>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the node's tasks, and lets go of its store and its groups.
+    pub(crate) fn close(&self) {
+        self.stop.send_replace(true);
+        // Drop it after the lock is released: a task that ends may drop the last handle of the node, which closes again.
+        let open = self.open().take();
+        drop(open);
+    }
+
+    /// `None` if the node was shut down, or can have only its own group.
+    pub(crate) fn groups(&self) -> Option<MultiRaft<C>> {
+        self.open().as_ref().and_then(|open| open.groups.clone())
+    }
+
+    /// Why the node has stopped, if a core gives `fatal` as the reason.
+    pub(crate) fn why_stopped(&self, fatal: Fatal) -> Fatal {
+        if self.rejoining.has_stopped_the_node() { Fatal::Replaced } else { fatal }
+    }
+}
