@@ -137,7 +137,7 @@ impl OpenError {
 fn advice(found: &str) -> &'static str {
     match found {
         RESTORE => "a restore was begun and not finished, so run the same restore again",
-        _ => "give an empty or a new directory",
+        _ => "give an empty or a new directory, or one that a node has used",
     }
 }
 
