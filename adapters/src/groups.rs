@@ -45,6 +45,32 @@ pub enum GroupStage<N: Node> {
         /// Other nodes which may still have a replica and do not know this yet.
         untold: Vec<N>,
     },
+    /// It has asked one group with this number to admit it, and has no answer yet. That group may count on it already, so it asks
+    /// no other. Release 0.2.0 cannot decode this stage.
+    Asking {
+        /// The addresses of members.
+        members: Vec<N>,
+        /// Whether it becomes a voter as soon as it has caught up.
+        promote: bool,
+        /// The id of the group that it asks.
+        group_id: ClusterId,
+    },
+}
+
+impl<N: Node> GroupStage<N> {
+    /// Whether a start runs the replica.
+    pub fn has_replica(&self) -> bool {
+        matches!(self, Self::Led | Self::Joined { .. } | Self::Asking { .. })
+    }
+
+    /// [`Joined`](Self::Joined) in place of [`Asking`](Self::Asking). Other stages stay as they are.
+    #[must_use]
+    pub fn without_asked_group(self) -> Self {
+        match self {
+            Self::Asking { members, promote, .. } => Self::Joined { members, promote },
+            other => other,
+        }
+    }
 }
 
 /// The stores of all groups of a node.
@@ -162,7 +188,7 @@ pub enum GroupQuestion<N: Node> {
         led: Vec<u64>,
     },
     /// Whether the replica that asks is still a member. With the store id 0 and no id of a group: whether the asked node has a
-    /// group with this number. If it has, it answers [`GroupReply::Done`] or [`GroupReply::NoMember`].
+    /// group with this number. If it has, it answers [`GroupReply::Done`], [`GroupReply::Failed`] or [`GroupReply::NoMember`].
     StillMember,
 }
 
@@ -217,6 +243,8 @@ pub enum GroupReply<N: Node> {
     },
     /// This node is about to create a group with this number. The node may ask again.
     Creating,
+    /// This node has a replica of a group with this number, which could not be started.
+    Failed,
 }
 
 impl<N: Node> GroupReply<N> {
@@ -226,6 +254,7 @@ impl<N: Node> GroupReply<N> {
         match self {
             Self::Ended { .. } => Self::Destroyed,
             Self::Creating => Self::NotNow { reason: "it is creating the group".to_owned() },
+            Self::Failed => Self::NotNow { reason: "its replica does not run".to_owned() },
             known => known,
         }
     }

@@ -6,7 +6,6 @@
 //! either, it draws another one.
 
 use std::pin::pin;
-use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select};
 use openraft_adapters::{
@@ -17,7 +16,6 @@ use openraft_core::join::Joining;
 use openraft_engine::ClusterId;
 
 use crate::asker::Asker;
-use crate::identity::GroupIdentity;
 use crate::replica::Standing;
 use crate::requests::ANSWER_WITHIN;
 
@@ -25,7 +23,6 @@ use crate::requests::ANSWER_WITHIN;
 pub(crate) struct Arrival<C: RaftTypeConfig> {
     pub(crate) joining: Joining<C>,
     pub(crate) asker: Asker<C>,
-    pub(crate) identity: Arc<GroupIdentity<C>>,
     /// The address of this node.
     pub(crate) address: C::Node,
 }
@@ -56,12 +53,12 @@ impl<C: RaftTypeConfig> Arrival<C> {
 
     /// Records the id of the group without an answer to the requests.
     async fn settle_by_log(&self) -> Result<(), StorageError> {
-        let (me, named) = (self.identity.replica(), &self.asker.asked.group_id);
+        let (me, named) = (self.asker.identity.replica(), || self.asker.identity.group_id());
         let is_admitted = |metrics: &RaftMetrics<C>| {
             metrics.membership.membership.knows(&me) && metrics.membership.log_id <= metrics.committed
         };
         let can_settle =
-            |metrics: &RaftMetrics<C>| leads(metrics) || named.get().is_some() && is_admitted(metrics);
+            |metrics: &RaftMetrics<C>| leads(metrics) || named().is_some() && is_admitted(metrics);
         let mut metrics = self.asker.raft.metrics();
         loop {
             let Ok(others) = metrics.wait_for(can_settle).await.map(|metrics| {
@@ -72,8 +69,8 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 // The replica has stopped. Who stops it aborts this task.
                 return std::future::pending().await;
             };
-            if let Some(named) = named.get() {
-                return self.identity.record_cluster(*named).await;
+            if let Some(named) = named() {
+                return self.asker.identity.record_cluster(named).await;
             }
             let answers = join_all(others.iter().map(|(id, other)| self.ask(*id, other).boxed())).await;
             let known = answers.iter().find_map(|answer| match answer {
@@ -81,18 +78,18 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 _ => None,
             });
             if let Some(known) = known {
-                return self.identity.record_cluster(known).await;
+                return self.asker.identity.record_cluster(known).await;
             }
             let unknown = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
             if unknown && leads(&metrics.borrow()) {
-                return self.identity.record_cluster(ClusterId(self.asker.store.draw()?)).await;
+                return self.asker.identity.record_cluster(ClusterId(self.asker.store.draw()?)).await;
             }
             self.asker.env.sleep(ANSWER_WITHIN).await;
         }
     }
 
     async fn ask(&self, id: C::NodeId, member: &C::Node) -> Option<GroupReply<C::Node>> {
-        let identity = self.identity.identity();
+        let identity = self.asker.identity.identity();
         let request = GroupRequest {
             group: self.asker.group,
             group_id: None,

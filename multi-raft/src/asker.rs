@@ -1,7 +1,8 @@
 //! `Asker`: carries the requests of a replica that wants to be admitted, and judges the answers.
 //!
 //! The nodes that it asks may have different groups with the same number. If two of these admitted the replica, both would count on
-//! it. So it first asks for the id of the group, and names that id in every request.
+//! it. So it first asks for the id of the group, records it, and names it in every request, also after a restart. Only members of
+//! release 0.2.0 do not say the id: requests that have begun with one of those name none.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -16,6 +17,7 @@ use openraft_core::Raft;
 use openraft_engine::{ClusterId, Timestamp};
 
 use crate::GroupError;
+use crate::identity::GroupIdentity;
 use crate::multi::MultiNetwork;
 use crate::requests::{ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, has_replica, inquiry};
 
@@ -25,6 +27,7 @@ pub(crate) struct Asker<C: RaftTypeConfig> {
     /// The nodes that are asked in turn.
     pub(crate) members: Vec<C::Node>,
     pub(crate) raft: Raft<C>,
+    pub(crate) identity: Arc<GroupIdentity<C>>,
     pub(crate) store: Arc<dyn GroupStore<C>>,
     pub(crate) network: Arc<dyn MultiNetwork<C>>,
     pub(crate) env: Env,
@@ -34,8 +37,6 @@ pub(crate) struct Asker<C: RaftTypeConfig> {
 /// What is known of a replica's requests to be admitted, since it was started.
 #[derive(Default)]
 pub(crate) struct Asked {
-    /// The group that they name. `None` if the replica began with a log, or first reached a member of release 0.2.0.
-    pub(crate) group_id: OnceLock<ClusterId>,
     /// The group, if a node has answered that it was destroyed.
     pub(crate) ended: OnceLock<ClusterId>,
     at: Mutex<Option<Timestamp>>,
@@ -63,16 +64,18 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
             return Ok(not_now(GroupError::SetBack { group: self.group }));
         }
         let JoinRequest { from, node, cluster_name, cluster_id, promote } = request;
-        let group_id = cluster_id.or(self.asked.group_id.get().copied());
+        let group_id = cluster_id.or(self.identity.group_id());
         let question = GroupQuestion::Join { node, promote };
         let mut request = GroupRequest { group: self.group, group_id, from, cluster_name, question };
         let is_first = self.asked.at().is_none() && !self.raft.is_initialized();
         if is_first && group_id.is_none() {
             let which = inquiry(self.group, from.node_id, &request.cluster_name);
             match self.network.ask_about_group(member, which).await? {
-                GroupReply::Done { group_id } => {
-                    request.group_id = Some(*self.asked.group_id.get_or_init(|| group_id));
-                }
+                GroupReply::Done { group_id } => match self.identity.record_asking(group_id).await {
+                    Ok(()) => request.group_id = Some(group_id),
+                    Err(error) => return Ok(not_now(error)),
+                },
+                GroupReply::Failed => return Ok(not_now("its replica does not run")),
                 reply if has_replica(&reply) => {}
                 reply => return Ok(self.judge(member, &request, reply).await),
             }
@@ -131,7 +134,7 @@ impl<C: RaftTypeConfig> Asker<C> {
     }
 
     /// Whether a node that this replica knows has a group with this number, other than those that are `ruled_out`. If the replica has
-    /// a log, a node that does not say counts as having one.
+    /// a log or has named its group, a node that does not say counts as having one.
     async fn may_live(
         &self,
         request: &GroupRequest<C::NodeId, C::Node>,
@@ -148,7 +151,9 @@ impl<C: RaftTypeConfig> Asker<C> {
         join_all(asked).await.into_iter().any(|answer| match answer {
             Some(GroupReply::Done { group_id }) => !ruled_out(group_id),
             Some(reply) if has_replica(&reply) => true,
-            None | Some(GroupReply::NotNow { .. }) => self.raft.is_initialized(),
+            None | Some(GroupReply::NotNow { .. }) => {
+                request.group_id.is_some() || self.raft.is_initialized()
+            }
             Some(_) => false,
         })
     }

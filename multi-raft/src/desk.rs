@@ -111,7 +111,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             Some(Some(group_id)) => GroupReply::Ended { group_id },
             Some(None) => GroupReply::Destroyed,
             None if groups.founding.contains(&group) => GroupReply::Creating,
-            None if failed && is_inquiry(request) => GroupReply::NoMember,
+            None if failed && is_inquiry(request) => GroupReply::Failed,
             None if failed || self.changes.include(group) => {
                 not_now(format!("the replica of node {me} does not run"))
             }

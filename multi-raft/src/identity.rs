@@ -36,6 +36,25 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         self.lock().clone()
     }
 
+    /// The id of the group that has admitted the replica, or that it asks to.
+    pub(crate) fn group_id(&self) -> Option<ClusterId> {
+        let record = self.lock();
+        match record.stage {
+            GroupStage::Asking { group_id, .. } => Some(group_id),
+            _ => record.group_id,
+        }
+    }
+
+    /// Records which group the replica asks to admit it. This must be durable before the first request.
+    pub(crate) async fn record_asking(&self, group_id: ClusterId) -> Result<(), StorageError> {
+        let record = self.record();
+        let GroupStage::Joined { members, promote } = record.stage else {
+            let action = format!("recording that this replica of the group {} asks {group_id}", self.group);
+            return Err(StorageError::message(action, format!("its stage is {:?}", record.stage)));
+        };
+        self.replace(GroupRecord { stage: GroupStage::Asking { members, promote, group_id }, ..record }).await
+    }
+
     /// Records that the replica has created its group, so that an empty log is a loss from now on.
     pub(crate) async fn record_founded(&self) -> Result<(), StorageError> {
         let stage = GroupStage::Joined { members: Vec::new(), promote: true };
@@ -66,17 +85,14 @@ impl<C: RaftTypeConfig> IdentityStore<C> for GroupIdentity<C> {
     }
 
     async fn record_cluster(&self, group_id: ClusterId) -> Result<(), StorageError> {
-        let record = self.record();
-        match record.group_id {
-            Some(recorded) if recorded == group_id => return Ok(()),
-            Some(recorded) => {
-                return Err(StorageError::message(
-                    format!("recording that this replica of the group {} belongs to {group_id}", self.group),
-                    format!("it belongs to {recorded}"),
-                ));
-            }
-            None => {}
+        if let Some(recorded) = self.group_id().filter(|recorded| *recorded != group_id) {
+            return Err(StorageError::message(
+                format!("recording that this replica of the group {} belongs to {group_id}", self.group),
+                format!("it belongs to {recorded}"),
+            ));
         }
-        self.replace(GroupRecord { group_id: Some(group_id), ..record }).await
+        let GroupRecord { store_id, group_id: None, stage } = self.record() else { return Ok(()) };
+        self.replace(GroupRecord { store_id, group_id: Some(group_id), stage: stage.without_asked_group() })
+            .await
     }
 }

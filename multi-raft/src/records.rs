@@ -200,8 +200,9 @@ impl<C: RaftTypeConfig> Inner<C> {
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
         match record.stage {
             // The store may have lost the later record that the node has left the group.
-            GroupStage::Led | GroupStage::Joined { .. }
-                if self.parts.store.is_set_back() && !self.has_data(group).await.unwrap_or(true) =>
+            _ if record.stage.has_replica()
+                && self.parts.store.is_set_back()
+                && !self.has_data(group).await.unwrap_or(true) =>
             {
                 return tracing::warn!(
                     group,
@@ -213,7 +214,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                 (record.group_id, record.stage) = (None, GroupStage::Removed);
             }
             // An error is logged, and stays in the list of groups.
-            GroupStage::Led | GroupStage::Joined { .. } => return drop(self.run(group, record).await),
+            _ if record.stage.has_replica() => return drop(self.run(group, record).await),
             _ => {}
         }
         self.remember(group, record.clone());

@@ -98,8 +98,7 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// The id of the group: the recorded one, or that of the group which the replica asks to admit it.
     pub(crate) fn group_id(&self) -> Option<ClusterId> {
-        let asked = self.asked.group_id.get().or(self.asked.ended.get());
-        self.identity.record().group_id.or(asked.copied())
+        self.identity.group_id().or(self.asked.ended.get().copied())
     }
 
     /// Whether the membership of this replica names that one.
@@ -166,7 +165,7 @@ impl<C: RaftTypeConfig> Running<C> {
     /// The other members, as far as this replica knows.
     pub(crate) fn others(&self) -> Vec<Addressee<C>> {
         let others = self.other_members();
-        match self.identity.record().stage {
+        match self.identity.record().stage.without_asked_group() {
             // Its log has not arrived yet.
             GroupStage::Joined { members, .. } if others.is_empty() => {
                 members.into_iter().map(|node| (None, node)).collect()
@@ -186,7 +185,7 @@ impl<C: RaftTypeConfig> Inner<C> {
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
         let failed = |cause: String| GroupError::Failed { group, reason: cause };
-        let (stage, store) = (record.stage.clone(), parts.store.clone());
+        let (stage, store) = (record.stage.clone().without_asked_group(), parts.store.clone());
         let identity =
             GroupIdentity::new(group, parts.node_id, parts.cluster_name.clone(), store.clone(), record);
         let identity = Arc::new(identity);
@@ -236,9 +235,9 @@ impl<C: RaftTypeConfig> Inner<C> {
                 if joins && (!raft.is_initialized() || identity.record().group_id.is_none()) =>
             {
                 let address = parts.address.clone();
-                let asker = self.asker(group, members.clone(), &raft, &asked);
+                let asker = self.asker(group, members.clone(), &raft, &identity, &asked);
                 let joining = Joining::new(identity.clone(), address.clone(), members, promote);
-                Some(Arrival { joining, asker, identity: identity.clone(), address })
+                Some(Arrival { joining, asker, address })
             }
             _ => None,
         };
@@ -254,10 +253,26 @@ impl<C: RaftTypeConfig> Inner<C> {
         Ok(Arc::new(Running { group, raft, identity, admission, asked, arriving }))
     }
 
-    fn asker(&self, group: u64, members: Vec<C::Node>, raft: &Raft<C>, asked: &Arc<Asked>) -> Asker<C> {
+    fn asker(
+        &self,
+        group: u64,
+        members: Vec<C::Node>,
+        raft: &Raft<C>,
+        identity: &Arc<GroupIdentity<C>>,
+        asked: &Arc<Asked>,
+    ) -> Asker<C> {
         let (store, network, env) =
             (self.parts.store.clone(), self.parts.network.clone(), self.parts.env.clone());
-        Asker { group, members, raft: raft.clone(), store, network, env, asked: asked.clone() }
+        Asker {
+            group,
+            members,
+            raft: raft.clone(),
+            identity: identity.clone(),
+            store,
+            network,
+            env,
+            asked: asked.clone(),
+        }
     }
 
     /// Tells a group the present address of this node, if the membership has another one. Gives up after an error; the next
@@ -278,7 +293,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, parts.address.clone())]));
             running.raft.change_membership(change).await.map(drop).map_err(|error| error.to_string())
         } else {
-            let asker = self.asker(group, others.clone(), &running.raft, &running.asked);
+            let asker = self.asker(group, others.clone(), &running.raft, &running.identity, &running.asked);
             let identity = running.identity.clone();
             let joining = Joining::new(identity, parts.address.clone(), others, known.promote);
             let joined = parts.env.timeout(self.patience(), joining.join(&asker, &parts.env)).await;

@@ -44,7 +44,10 @@ pub(crate) fn is_inquiry<NID: NodeId, N: Node>(request: &GroupRequest<NID, N>) -
 
 /// Whether this answer to an [`inquiry`] shows that the node has a replica. Release 0.2.0 names the leader if it does not lead.
 pub(crate) fn has_replica<N: Node>(reply: &GroupReply<N>) -> bool {
-    matches!(reply, GroupReply::Done { .. } | GroupReply::NoMember | GroupReply::AskLeader { .. })
+    matches!(
+        reply,
+        GroupReply::Done { .. } | GroupReply::Failed | GroupReply::NoMember | GroupReply::AskLeader { .. }
+    )
 }
 
 impl<C: RaftTypeConfig> Inner<C> {

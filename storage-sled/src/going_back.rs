@@ -1,6 +1,6 @@
 //! The way back to the oldest release that the version of the cluster allows.
 //!
-//! For release 0.2.0, only the marker is replaced, and then the evidence is removed. For release 0.1.0, logs and snapshots are first
+//! For release 0.2.0, the records of groups get its form, the marker is replaced, and then the evidence is removed. For release 0.1.0, logs and snapshots are first
 //! copied from their files into sled. Until the marker is replaced, the files count, and what is in sled is removed by the next start.
 //! Afterwards sled counts, and the files are removed.
 
@@ -9,7 +9,9 @@ use std::fmt;
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterVersion, LogIdOptionExt};
-use openraft_adapters::{EntryRange, RaftTypeConfig, ReadError, StorageError};
+use openraft_adapters::{
+    EntryRange, GroupRecord, GroupStage, GroupStore, RaftTypeConfig, ReadError, StorageError,
+};
 use openraft_log_store::system::blocking;
 
 use crate::disk::System;
@@ -117,6 +119,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
             let path = dir.to_owned();
             let store = blocking(move || Self::open_any(&path, Opener::GoingBack)).await??;
             let release = store.release_allowed().await?;
+            store.drop_asked_groups().await?;
             let format = match release {
                 Release::V0_1 => store.copy_to_sled().await.map(|()| FIRST_FORMAT)?,
                 Release::V0_2 => SNAPSHOT_FILES,
@@ -154,6 +157,17 @@ impl<C: RaftTypeConfig> SledStore<C> {
             version if version <= ClusterVersion::SESSIONS => Ok(Release::V0_2),
             version => Err(GoBackError::Raised { version }),
         }
+    }
+
+    /// Takes out of the records which groups the replicas ask to admit them: no earlier release can decode that.
+    async fn drop_asked_groups(&self) -> Result<(), StorageError> {
+        for (group, record) in GroupStore::records(self)? {
+            if matches!(record.stage, GroupStage::Asking { .. }) {
+                let stage = record.stage.without_asked_group();
+                GroupStore::record(self, group, Some(GroupRecord { stage, ..record })).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Copies logs and snapshots into sled. They are durable when this returns.

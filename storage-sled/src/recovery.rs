@@ -98,8 +98,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
         for (group, record) in &records {
             // The group may have been left since, or its log is lost. The new cluster has no such replica.
-            let is_member = matches!(record.stage, GroupStage::Led | GroupStage::Joined { .. });
-            if is_set_back && is_member && !groups.contains(group) {
+            if is_set_back && record.stage.has_replica() && !groups.contains(group) {
                 GroupStore::clear(self, *group).await?;
                 GroupStore::record(self, *group, None).await?;
             }

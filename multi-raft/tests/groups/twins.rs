@@ -72,21 +72,57 @@ async fn a_replica_learns_of_its_removal_although_the_first_member_that_it_asks_
     assert!(!cluster.has_log(4));
 }
 
+/// The node says which group it has, and admits the node that asks. Nothing else from it arrives.
+fn only_the_first_message_of(id: u64) -> impl Faults<u64> {
+    let mut sent = 0;
+    move |message: &Transit<u64>| {
+        sent += u32::from(message.from == id);
+        if message.from == id && sent > 1 { Fate::Drop } else { Fate::Deliver }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replica_whose_answer_is_lost_is_not_admitted_by_a_twin_too() {
     let mut cluster = Cluster::default();
     let [first, second, third] = cluster.start_three().await;
     let (group, twin) = (first.lead(7).await.unwrap(), third.lead(7).await.unwrap());
-    // Node 1 says which group it has, and admits node 2. Nothing else from it arrives.
-    let mut sent = 0;
-    cluster.router.set_faults(move |message: &Transit<u64>| {
-        sent += u32::from(message.from == 1);
-        if message.from == 1 && sent > 1 { Fate::Drop } else { Fate::Deliver }
-    });
+    cluster.router.set_faults(only_the_first_message_of(1));
     let join = || second.join(7, vec![address(1), address(3)]);
     let _ = tokio::time::timeout(Duration::from_secs(8), join()).await;
-    let knows = |raft: &Raft<Types>| raft.metrics().borrow().membership.membership.nodes().contains_key(&2);
-    assert_eq!((knows(&group), knows(&twin)), (true, false));
+    assert_eq!((knows(&group, 2), knows(&twin, 2)), (true, false));
+}
+
+fn knows(raft: &Raft<Types>, id: u64) -> bool {
+    raft.metrics().borrow().membership.membership.nodes().contains_key(&id)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_restarts_without_an_answer_is_not_admitted_by_a_twin_too() {
+    let mut cluster = Cluster::default();
+    let [first, second, third] = cluster.start_three().await;
+    let (group, twin) = (first.lead(7).await.unwrap(), third.lead(7).await.unwrap());
+    cluster.router.set_faults(only_the_first_message_of(1));
+    let _ = tokio::time::timeout(Duration::from_secs(1), second.join(7, vec![address(1), address(3)])).await;
+    cluster.crash(2, second).await;
+    let _second = cluster.start(2).await;
+    pass(30).await;
+    assert_eq!((knows(&group, 2), knows(&twin, 2)), (true, false));
+
+    cluster.router.set_faults(|_: &Transit<u64>| Fate::Deliver);
+    write(&group, 5).await;
+    pass(30).await;
+    assert_eq!((voters(&group), cluster.sum(2)), (vec![1, 2], 5));
+    assert!(matches!(cluster.stage(2), Some(GroupStage::Joined { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_first_asks_a_failed_one_is_not_admitted_by_a_twin_too() {
+    let (mut cluster, _third) = disks::alone_without_a_snapshot().await;
+    let [fourth, fifth, sixth] = [cluster.start(4).await, cluster.start(5).await, cluster.start(6).await];
+    let (group, twin) = (fourth.lead(7).await.unwrap(), fifth.lead(7).await.unwrap());
+    cluster.router.set_faults(only_the_first_message_of(4));
+    let _ = tokio::time::timeout(Duration::from_secs(30), sixth.join(7, [3, 4, 5].map(address).into())).await;
+    assert_eq!((knows(&group, 6), knows(&twin, 6)), (true, false));
 }
 
 #[tokio::test(start_paused = true)]

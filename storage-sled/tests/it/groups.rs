@@ -96,3 +96,19 @@ async fn a_log_is_old_when_others_have_filled_two_segments_since_and_until_it_is
     flushed(|io| store.log(7).purge(crate::support::id(1, 99), io)).await.unwrap();
     assert_eq!(store.old_logs().keys().collect::<Vec<_>>(), [&9]);
 }
+
+#[tokio::test]
+async fn the_way_back_leaves_no_stage_that_earlier_releases_lack() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let members = vec![BasicNode::new("other:1")];
+    let stage = GroupStage::Asking { members, promote: true, group_id: ClusterId(8) };
+    let unadmitted = GroupRecord { group_id: None, ..record(7) };
+    store.record(7, Some(GroupRecord { stage, ..unadmitted.clone() })).await.unwrap();
+    store.record(8, Some(record(8))).await.unwrap();
+    drop(store);
+
+    SledStore::<T>::go_back(dir.path()).await.unwrap();
+    let store = SledStore::<T>::open_read_only(dir.path()).unwrap();
+    assert_eq!(store.records().unwrap(), [(7, unadmitted), (8, record(8))].into());
+}

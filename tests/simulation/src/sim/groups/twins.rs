@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use openraft_adapters::{GroupStage, GroupStore};
+use openraft_adapters::GroupStore;
 use openraft_core::ReadPolicy;
 use openraft_engine::{ChangePrecondition, ClusterId, MembershipChange};
 
@@ -20,7 +20,7 @@ const LATEST_REQUEST: Duration = Duration::from_secs(20);
 /// The id of the group with this number of which the store of the node has a replica.
 pub(super) fn recorded_id(nodes: &Nodes, id: u64, group: u64) -> Option<ClusterId> {
     let record = nodes.store(id).records().expect("a store in memory does not fail").remove(&group)?;
-    record.group_id.filter(|_| matches!(record.stage, GroupStage::Led | GroupStage::Joined { .. }))
+    record.group_id.filter(|_| record.stage.has_replica())
 }
 
 fn has_twin(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool {
