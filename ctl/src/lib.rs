@@ -44,6 +44,7 @@
 //!   [`groups`]: its groups. [`orders`]: transfer of
 //!   leadership, snapshots, the version. [`backup`]: a backup and its restoring; [`download`] copies it.
 //! - [`doctor`], [`recover`], [`go_back`]: for directories of nodes that do not run.
+//! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
 //! - [`client`]: finds the leader, and repeats what may be repeated. `verdict` decides what may; `targets` whom to ask next.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`output`], [`progress`], [`spoken`], [`exit`]: how results, progress and errors are printed, and how the program ends.
@@ -72,6 +73,7 @@ mod program;
 pub mod progress;
 pub mod recover;
 mod replace;
+pub mod serve;
 pub mod spoken;
 pub mod status;
 pub mod table;

@@ -7,15 +7,13 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use hyper::Method;
+use openraft_ctl::serve::{Stop, listed_node, start_failure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use crate::api::{Loaded, PartitionInfo};
 use crate::graph::{Direction, Graph};
 use crate::{Client, Degrees, Neighbour, Reached, edges, serve};
-
-#[path = "../../signals.rs"]
-mod signals;
 
 /// About how many bytes of an edge list are sent in one request.
 const LOAD_BYTES: usize = 1 << 20;
@@ -39,7 +37,7 @@ enum Task {
         #[arg(long)]
         data: PathBuf,
         /// The nodes of a new database, as ID=HOST:PORT with commas between them
-        #[arg(long, value_delimiter = ',', value_parser = listed, required_unless_present = "join")]
+        #[arg(long, value_delimiter = ',', value_parser = listed_node, required_unless_present = "join")]
         cluster: Vec<(u64, String)>,
         /// The address of a node whose database this one joins
         #[arg(long, conflicts_with = "cluster", requires = "listen", value_delimiter = ',')]
@@ -134,11 +132,6 @@ impl How {
     }
 }
 
-fn listed(text: &str) -> Result<(u64, String), String> {
-    let (id, address) = text.split_once('=').ok_or("write it as ID=HOST:PORT")?;
-    Ok((id.parse().map_err(|_| format!("{id:?} is no number"))?, address.to_owned()))
-}
-
 impl Nodes {
     /// Asks one node after the other until one answers.
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: String) -> Result<T, String> {
@@ -165,7 +158,7 @@ fn in_query(vertex: &str) -> String {
 /// Runs the program.
 pub fn main() -> ExitCode {
     let Arguments { command } = Arguments::parse();
-    openraft_logs::start("warn,graph_partitions=info,openraft_node=info");
+    openraft_logs::start("warn,graph_partitions=info,openraft_ctl=info,openraft_node=info");
     let runtime = tokio::runtime::Runtime::new().expect("the system must allow threads");
     match runtime.block_on(run(command)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -179,10 +172,11 @@ pub fn main() -> ExitCode {
 async fn run(task: Task) -> Result<(), String> {
     match task {
         Task::Serve { id, data, cluster, join, listen, partitions, replicas } => {
-            let mut stop = signals::Stop::listen(false)?;
+            let mut stop = Stop::listen().map_err(|failure| failure.to_string())?;
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
-            let node =
-                serve(id, &data, cluster, join, listen, size).await.map_err(|error| error.to_string())?;
+            let node = serve(id, &data, cluster, join, listen, size)
+                .await
+                .map_err(|error| start_failure(error).to_string())?;
             let serving = async {
                 node.ready().await?;
                 println!("node {id} serves at {}", node.address());

@@ -6,10 +6,9 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use openraft_ctl::address::parse_address;
 use openraft_ctl::options::ClusterOptions;
+use openraft_ctl::serve::{AccessOptions, ClusterList};
 
-use crate::access::NodeAccess;
 use crate::bench::BenchOptions;
-use crate::cluster_list::ClusterList;
 use crate::exit::Failure;
 use crate::output::OutputOptions;
 use crate::wire::Consistency;
@@ -262,7 +261,7 @@ pub(crate) struct ServeOptions {
     #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) access: NodeAccess,
+    pub(crate) access: AccessOptions,
     /// How often the leader sends heartbeats, in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub(crate) heartbeat_ms: u64,

@@ -20,7 +20,6 @@ use crate::api::{ReadQuery, WriteQuery, kv, list};
 use crate::cli::{self, Cli, InputFormat};
 use crate::client::input::{self, Pairs};
 use crate::client::lines;
-use crate::cluster_list::ClusterList;
 use crate::http::Answer;
 use crate::serve;
 use crate::snapshot_format::{Chunks, restore};
@@ -28,6 +27,7 @@ use crate::state::{Command, KvState, Reply};
 use crate::wire::{
     Consistency, ErrorBody, ErrorCode, ListQuery, Listed, Page, WriteAnswer, key_path, key_path_if,
 };
+use openraft_ctl::serve::{ClusterList, ClusterListError};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[SNAPSHOT, COMMANDS, REQUESTS, ANSWERS, CLUSTER_LIST, IMPORT, COMMAND_LINE];
@@ -212,8 +212,7 @@ const CLUSTER_LIST: Decoder = Decoder {
     name: "kv_cluster_list",
     decode: |input| {
         let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
-        let list: ClusterList =
-            text.parse().map_err(|error: crate::cluster_list::ClusterListError| error.to_string())?;
+        let list: ClusterList = text.parse().map_err(|error: ClusterListError| error.to_string())?;
         for (id, address) in list.iter() {
             assert!(id > 0 && parse_address(address).as_deref() == Ok(address), "{id}={address}");
         }

@@ -2,7 +2,7 @@
 //!
 //! # Layout
 //!
-//! - [`flags`]: the command line; [`signals`]: what ends the program. [`store`]: the replicated state. [`http`]: the clients' interface.
+//! - [`flags`]: the command line. [`store`]: the replicated state. [`http`]: the clients' interface.
 //! - Here: a node starts, serves, and ends: when it is told to, or when it was removed from its cluster.
 
 // These lints are for code that runs in the simulation. This program uses real clocks, threads and sockets.
@@ -14,8 +14,6 @@ mod flags;
 #[doc(hidden)]
 pub mod fuzzing;
 mod http;
-#[path = "../../signals.rs"]
-mod signals;
 mod store;
 
 use std::error::Error;
@@ -25,13 +23,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use openraft_ctl::serve::{Stop, cannot_listen, start_failure};
 use openraft_node::Node;
 use openraft_node::axum;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use flags::Flags;
-use signals::Stop;
 use store::Store;
 
 /// How long requests under way are waited for at the end: longer than a write may take.
@@ -53,7 +51,7 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
-    let mut stop = Stop::listen(false)?;
+    let mut stop = Stop::listen()?;
     let own = flags.own_address()?;
     let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
@@ -64,8 +62,8 @@ async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
         }
         bound => bound,
     };
-    let listener = listener
-        .map_err(|error| format!("cannot listen on {clients} for clients: {error}; give another --port"))?;
+    let listener =
+        listener.map_err(|error| format!("--port for clients: {}", cannot_listen(&clients, &error)))?;
     let node = start(flags, own).await?;
     tracing::info!(%clients, "clients are served");
     let (end, ended) = oneshot::channel::<()>();
@@ -94,7 +92,7 @@ async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>
             config.snapshot_keep_entries = flags.snapshot_entries;
         });
     let builder = if flags.join { builder.join(flags.others()?) } else { builder.cluster(flags.peers()) };
-    Ok(builder.start().await?)
+    Ok(builder.start().await.map_err(start_failure)?)
 }
 
 /// Waits until the node is told to stop, or was removed. Returns an error if the node has failed.

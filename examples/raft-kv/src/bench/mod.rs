@@ -30,9 +30,9 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::open_files::make_room_for_connections;
-use crate::signals::Stop;
 use crate::wire::Consistency;
 use openraft_ctl::access::Access;
+use openraft_ctl::serve::Stop;
 use openraft_ctl::status::node_status;
 
 use history::{Clock, History};
@@ -56,7 +56,7 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
         )));
     }
     let history = options.history.as_deref().map(History::create).transpose()?;
-    let mut stop = Stop::listen(false).map_err(Failure::Error)?;
+    let mut stop = Stop::listen()?;
     let client = options.cluster.client()?;
     let access = options.cluster.access.open()?;
     let patient = options.cluster.timeout().max(BEGIN_PATIENCE);

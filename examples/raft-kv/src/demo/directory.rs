@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_list::ClusterList;
 use crate::exit::Failure;
+use openraft_ctl::serve::ClusterList;
 
 /// The port of node 1 unless another is given.
 const DEFAULT_BASE_PORT: u16 = 7101;

@@ -16,8 +16,8 @@ use crate::cli::DemoOptions;
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::say;
-use crate::signals::Stop;
 use crate::table::{Found, Table};
+use openraft_ctl::serve::Stop;
 use openraft_ctl::status::node_status;
 
 use directory::DemoDirectory;
@@ -34,7 +34,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the demo until it is told to stop.
 pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
-    let mut stop = Stop::listen(false).map_err(Failure::Error)?;
+    let mut stop = Stop::listen()?;
     let directory = DemoDirectory::open(&options.dir, options.base_port)?;
     let mut nodes = Nodes::start(&directory)?;
     let result = tokio::select! {

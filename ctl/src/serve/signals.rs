@@ -1,13 +1,14 @@
-//! Tells a server when to stop: on Ctrl-C, on SIGTERM, when its terminal closes, and optionally when its standard input
-//! ends.
+//! The signals that end a server.
 
 use std::io::Read;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// Waits for the end.
-pub(crate) struct Stop {
+use crate::exit::Failure;
+
+/// Tells a server when to stop: on Ctrl-C, on SIGTERM, and when its terminal closes.
+pub struct Stop {
     interrupt: Signal,
     terminate: Signal,
     hangup: Option<Signal>,
@@ -18,21 +19,30 @@ pub(crate) struct Stop {
 
 impl Stop {
     /// Installs the signal handlers. From now on, these signals no longer end the process by themselves.
-    pub(crate) fn listen(with_stdin: bool) -> Result<Self, String> {
-        let listen = |kind| signal(kind).map_err(|e| format!("signals cannot be received: {e}"));
+    ///
+    /// # Errors
+    /// If the system refuses a handler.
+    pub fn listen() -> Result<Self, Failure> {
+        let listen =
+            |kind| signal(kind).map_err(|e| Failure::error(format!("signals cannot be received: {e}")));
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
             hangup: hangup_ends(&status).then(|| listen(SignalKind::hangup())).transpose()?,
             reload: None,
-            stdin: with_stdin.then(stdin_end),
+            stdin: None,
         })
     }
 
+    /// Also stops when standard input ends. So a process that another one has started with a pipe does not outlive it.
+    #[must_use]
+    pub fn with_stdin(self) -> Self {
+        Self { stdin: Some(stdin_end()), ..self }
+    }
+
     /// From now on, SIGHUP calls `reload`, as is usual for services. A process with a terminal still stops on it.
-    #[allow(dead_code, reason = "not every example has something to load again")]
-    pub(crate) fn reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
+    pub fn reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         if has_no_terminal(&stat) {
             self.reload = Some(Box::new(reload));
@@ -40,7 +50,7 @@ impl Stop {
     }
 
     /// Completes when it is time to stop. May be awaited again after it was dropped unfinished.
-    pub(crate) async fn wanted(&mut self) {
+    pub async fn wanted(&mut self) {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => {

@@ -1,44 +1,74 @@
-//! The value of `--cluster`: who the nodes are and where they listen; and the addresses that clients are given.
+//! The value of `--cluster`: who the nodes are and where they listen.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use openraft_ctl::address::{AddressError, parse_address};
+use crate::address::{AddressError, parse_address};
 
-/// The listed nodes by id. Never empty, no id and no address twice.
+/// The nodes that form a cluster, written as `ID=HOST:PORT,...`. Never empty, no id and no address twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterList {
+pub struct ClusterList {
     addresses: BTreeMap<u64, String>,
 }
 
 /// What is wrong with a list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ClusterListError {
+#[non_exhaustive]
+pub enum ClusterListError {
+    /// It has no node.
     #[error(
         "the list is empty; write one ID=HOST:PORT for each node, as in 1=127.0.0.1:7101,2=127.0.0.1:7102"
     )]
     Empty,
+    /// A part has no `=`.
     #[error("`{0}` is not of the form ID=HOST:PORT, as in 1=127.0.0.1:7101")]
     NotAPair(String),
+    /// An id is no number from 1 on.
     #[error("`{0}` is not a node id; ids are whole numbers from 1 on")]
     BadId(String),
+    /// An address is not `HOST:PORT`.
     #[error("node {id}: {reason}")]
-    BadAddress { id: u64, reason: AddressError },
+    BadAddress {
+        /// Whose.
+        id: u64,
+        /// Why not.
+        reason: AddressError,
+    },
+    /// Two nodes have this id.
     #[error("node {0} is listed twice; give every node an id of its own")]
     DuplicateId(u64),
+    /// Two nodes have one address.
     #[error("nodes {first} and {second} have the same address {address}; give every node its own")]
-    DuplicateAddress { first: u64, second: u64, address: String },
+    DuplicateAddress {
+        /// The node that is listed first.
+        first: u64,
+        /// The other one.
+        second: u64,
+        /// Their address.
+        address: String,
+    },
+}
+
+/// Splits one `ID=HOST:PORT`, for a program that leaves all other checks to the start of its node.
+///
+/// # Errors
+/// If it has no `=`, or no number before it.
+pub fn listed_node(text: &str) -> Result<(u64, String), ClusterListError> {
+    let text = text.trim();
+    let (id, address) = text.split_once('=').ok_or_else(|| ClusterListError::NotAPair(text.to_owned()))?;
+    let id = id.trim().parse().map_err(|_| ClusterListError::BadId(id.to_owned()))?;
+    Ok((id, address.to_owned()))
 }
 
 impl ClusterList {
     /// The address of `id`, if it is listed.
-    pub(crate) fn address(&self, id: u64) -> Option<&str> {
+    pub fn address(&self, id: u64) -> Option<&str> {
         self.addresses.get(&id).map(String::as_str)
     }
 
     /// The nodes in the order of their ids.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &str)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &str)> {
         self.addresses.iter().map(|(id, address)| (*id, address.as_str()))
     }
 }
@@ -52,16 +82,13 @@ impl FromStr for ClusterList {
         }
         let mut addresses: BTreeMap<u64, String> = BTreeMap::new();
         for part in text.split(',') {
-            let part = part.trim();
-            let (id, address) =
-                part.split_once('=').ok_or_else(|| ClusterListError::NotAPair(part.to_owned()))?;
+            let (id, address) = listed_node(part)?;
             // In the log, the id 0 means "no node". So no node may have it.
-            let id = match id.trim().parse::<u64>() {
-                Ok(id) if id > 0 => id,
-                _ => return Err(ClusterListError::BadId(id.to_owned())),
-            };
+            if id == 0 {
+                return Err(ClusterListError::BadId(id.to_string()));
+            }
             let address =
-                parse_address(address).map_err(|reason| ClusterListError::BadAddress { id, reason })?;
+                parse_address(&address).map_err(|reason| ClusterListError::BadAddress { id, reason })?;
             if let Some((first, _)) = addresses.iter().find(|(_, known)| **known == address)
                 && *first != id
             {

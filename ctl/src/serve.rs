@@ -1,0 +1,43 @@
+//! What the programs that run a node share. Each has its own command line, and takes from here what fits it.
+//!
+//! ```no_run
+//! use clap::Parser;
+//! use openraft_ctl::exit::Failure;
+//! use openraft_ctl::serve::{AccessOptions, ClusterList, Stop, start_failure};
+//! use openraft_node::{App, Node};
+//!
+//! #[derive(Parser)]
+//! struct Options {
+//!     #[arg(long)]
+//!     id: u64,
+//!     #[arg(long)]
+//!     cluster: ClusterList,
+//!     #[command(flatten)]
+//!     access: AccessOptions,
+//! }
+//!
+//! async fn serve<A: App>(options: Options) -> Result<(), Failure> {
+//!     let access = options.access.open()?;
+//!     let mut stop = Stop::listen()?;
+//!     access.reload_on_hangup(&mut stop);
+//!     let builder = Node::<A>::builder(options.id, "data").cluster(options.cluster.iter());
+//!     let node = access.guard(builder).start().await.map_err(start_failure)?;
+//!     stop.wanted().await;
+//!     node.shutdown().await.map_err(|fatal| Failure::error(fatal.to_string()))
+//! }
+//! ```
+//!
+//! - [`ClusterList`]: the nodes that form a cluster.
+//! - [`AccessOptions`], [`NodeAccess`]: certificates and token.
+//! - [`Stop`]: the signals that end the program.
+//! - [`start_failure`], [`cannot_listen`]: why a node did not start.
+
+mod access;
+mod cluster_list;
+mod failures;
+mod signals;
+
+pub use access::{AccessOptions, NodeAccess};
+pub use cluster_list::{ClusterList, ClusterListError, listed_node};
+pub use failures::{cannot_listen, start_failure};
+pub use signals::Stop;

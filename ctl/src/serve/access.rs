@@ -1,0 +1,151 @@
+//! The options for certificates and token of a node.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use openraft_node::{NodeBuilder, NodeTypeConfig, Tls, TlsMode};
+
+use super::Stop;
+use crate::Environment;
+use crate::access::{Access, tls, token};
+use crate::exit::Failure;
+
+/// What a node does with plain text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    /// Accept TLS and plain text; connect to nodes in plain text.
+    Accept,
+    /// Accept TLS and plain text; connect to nodes with TLS, or in plain text
+    /// if they have no TLS.
+    Prefer,
+    /// Use only TLS.
+    #[default]
+    Require,
+}
+
+/// The options of a node for certificates and token.
+#[derive(Args, Clone, Debug, Default)]
+pub struct AccessOptions {
+    /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed. FILE has the
+    /// certificate of this node, in PEM. docs/tls.md shows how to make the three files.
+    ///
+    /// Changed files are used within ten seconds, without a restart.
+    #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of --tls-cert.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// The certificate of the CA that signs those of all nodes and clients.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_ca: Option<PathBuf>,
+    /// What the node does with plain text. To change a running cluster to TLS, restart its nodes one by one with `accept`,
+    /// then with `prefer`, then with `require`.
+    #[arg(long, value_enum, default_value_t, requires = "tls_cert")]
+    tls_mode: Mode,
+    /// Check the names in the nodes' certificates. That of node 3 must have the DNS name node-3.NAME, where NAME is the --name
+    /// of the cluster.
+    #[arg(long, requires = "tls_cert")]
+    tls_node_names: bool,
+    /// Answer only clients that send the token in this file, for networks without certificates. Give all nodes the same token.
+    /// It does not stop other programs from taking part as nodes. Only TLS does.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl AccessOptions {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// If one of them cannot be used.
+    pub fn open(&self) -> Result<NodeAccess, Failure> {
+        let mode = match self.tls_mode {
+            Mode::Accept => TlsMode::Accept,
+            Mode::Prefer => TlsMode::Prefer,
+            Mode::Require => TlsMode::Require,
+        };
+        let tls = tls(&self.tls_cert, &self.tls_key, &self.tls_ca)?.map(|tls| tls.mode(mode));
+        let tls = if self.tls_node_names { tls.map(Tls::node_names) } else { tls };
+        Ok(NodeAccess { own: Access { tls, token: token(&self.token_file)? } })
+    }
+
+    /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does not take them
+    /// from there: a variable that was set for a client must not decide whom a node accepts.
+    pub fn warn_of_variables(&self, environment: &Environment) {
+        for warning in self.ignored(environment, |variable| std::env::var_os(variable).is_some()) {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    fn ignored(&self, environment: &Environment, is_set: impl Fn(&str) -> bool) -> Vec<String> {
+        let options = [
+            (environment.token_file, &self.token_file, "no token", "--token-file"),
+            (environment.tls_cert, &self.tls_cert, "no TLS", "--tls-cert, --tls-key and --tls-ca"),
+        ];
+        let ignored = options.into_iter().filter(|(variable, given, ..)| given.is_none() && is_set(variable));
+        let warning = |(variable, _, lacks, option)| {
+            format!(
+                "{variable} is set, but only clients read it: this node has {lacks} unless it is given {option}"
+            )
+        };
+        ignored.map(warning).collect()
+    }
+}
+
+/// The certificates and the token of a node. The default has neither.
+#[derive(Clone, Debug, Default)]
+pub struct NodeAccess {
+    own: Access,
+}
+
+impl NodeAccess {
+    /// Gives them to the node that `builder` starts.
+    #[must_use]
+    pub fn guard<C: NodeTypeConfig, M>(&self, mut builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
+        if let Some(tls) = &self.own.tls {
+            builder = builder.tls(tls.clone());
+        }
+        if let Some(token) = &self.own.token {
+            builder = builder.token(token.clone());
+        }
+        builder
+    }
+
+    /// What the node shows when the application asks other nodes.
+    pub fn as_client(&self) -> Access {
+        self.own.clone()
+    }
+
+    /// From now on, SIGHUP reads the certificates again, if there are any: see [`Stop::reload_on_hangup`].
+    pub fn reload_on_hangup(&self, stop: &mut Stop) {
+        if let Some(tls) = self.own.tls.clone() {
+            stop.reload_on_hangup(move || tls.reload_and_log());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_warns_of_each_variable_that_its_operator_may_believe_to_guard_it() {
+        let environment = Environment {
+            endpoints: "AT",
+            tls_cert: "CERT",
+            tls_key: "KEY",
+            tls_ca: "CA",
+            token_file: "TOKEN",
+        };
+        let open = AccessOptions::default();
+        assert!(open.ignored(&environment, |variable| variable == "AT").is_empty());
+        let warnings = open.ignored(&environment, |_| true);
+        assert!(
+            warnings[0].starts_with("TOKEN is set") && warnings[0].ends_with("--token-file"),
+            "{warnings:?}"
+        );
+        assert!(warnings[1].starts_with("CERT is set") && warnings[1].contains("no TLS"), "{warnings:?}");
+
+        let with_token = AccessOptions { token_file: Some("token".into()), ..open };
+        assert_eq!(with_token.ignored(&environment, |_| true), warnings[1..]);
+    }
+}

@@ -1,0 +1,78 @@
+//! Why a node did not start, in words for an operator.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind};
+
+use openraft_node::StartError;
+
+use crate::exit::Failure;
+
+/// The failure with which a program ends if its node does not start.
+pub fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::Listen { address, source } => cannot_listen(&address, &source),
+        error => Failure::error(error.to_string()),
+    }
+}
+
+/// The failure of a program that cannot listen on `address`, which is `HOST:PORT`.
+pub fn cannot_listen(address: &str, source: &io::Error) -> Failure {
+    let advice = match source.kind() {
+        ErrorKind::AddrInUse if nobody_listens(address) => {
+            "nobody listens there, but a connection has the port, or had it within the last minute: try again later, and choose \
+             a port that the system does not give to connections, usually one below 32768"
+        }
+        ErrorKind::AddrInUse => "another process listens there: stop it, or give this node another address",
+        ErrorKind::PermissionDenied => "give a port from 1024 on, or the right to use a lower one",
+        ErrorKind::AddrNotAvailable => "give an address of this machine, or 0.0.0.0 for all of them",
+        _ => "give a HOST:PORT of this machine",
+    };
+    Failure::error(format!("cannot listen on {address}: {source}; {advice}"))
+}
+
+/// Whether the system says that nothing listens on the port of `address`.
+fn nobody_listens(address: &str) -> bool {
+    let Some(port) = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) else { return false };
+    let has_listener = |table: &str| {
+        let mut sockets = BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok);
+        Some(sockets.any(|socket| listens_on(&socket, port)))
+    };
+    // A machine without IPv6 has only the first table.
+    has_listener("/proc/net/tcp") == Some(false) && has_listener("/proc/net/tcp6") != Some(true)
+}
+
+/// Whether a line of `/proc/net/tcp` is that of a listener on `port`.
+fn listens_on(socket: &str, port: u16) -> bool {
+    const LISTENING: &str = "0A";
+    // A number, the local and the remote address, and the state.
+    let mut fields = socket.split_whitespace();
+    fields.nth(1).is_some_and(|local| local.ends_with(&format!(":{port:04X}")))
+        && fields.nth(1) == Some(LISTENING)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    async fn said(address: std::net::SocketAddr) -> String {
+        let source = TcpListener::bind(address).await.unwrap_err();
+        start_failure(StartError::Listen { address: address.to_string(), source }).to_string()
+    }
+
+    #[tokio::test]
+    async fn a_port_that_a_connection_holds_is_not_blamed_on_a_listener() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listening = listener.local_addr().unwrap();
+        let words = said(listening).await;
+        assert!(words.contains("another process listens there"), "{words}");
+
+        // Bound on all addresses, so that no other test can listen on the same port.
+        let client = TcpSocket::new_v4().unwrap();
+        client.bind("0.0.0.0:0".parse().unwrap()).unwrap();
+        let connection = client.connect(listening).await.unwrap();
+        let words = said(connection.local_addr().unwrap()).await;
+        assert!(words.contains("nobody listens there, but a connection has the port"), "{words}");
+    }
+}
