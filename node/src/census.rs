@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
-use openraft_engine::{ClusterId, StoreId};
+use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::holdings::{HeldReplica, Holdings};
@@ -24,6 +24,8 @@ const NAMED: usize = 20;
 /// The members of a cluster, and what they have.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
+    /// The entry that states the members.
+    pub(crate) membership: Option<LogId<u64>>,
     /// The store and the address of each member.
     pub(crate) members: BTreeMap<u64, (StoreId, String)>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
@@ -255,6 +257,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let members =
             membership.nodes().iter().map(|(id, member)| (*id, (member.store_id, member.node.addr.clone())));
         Census {
+            membership: metrics.membership.log_id,
             members: members.collect(),
             voter_sets: membership.voters().to_vec(),
             answers: BTreeMap::new(),

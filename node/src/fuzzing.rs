@@ -72,6 +72,7 @@ fn order_seeds() -> Vec<Vec<u8>> {
         order(&Order::Write(("key".to_owned(), vec![1; 50], Some(1)))),
         order(&Order::Change(removal(300))),
         order(&Order::ForceChange(removal(3))),
+        order(&Order::ChangeIf { change: removal(3), force: false, membership: Default::default() }),
         order(&Order::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
         order(&Order::Transfer(Some(2))),
         outcome(&Outcome::Done(vec![3; 20])),

@@ -29,6 +29,9 @@ pub(crate) struct Holdings {
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
+    /// Whether it runs release 0.1.0 or 0.2.0.
+    #[serde(skip)]
+    pub(crate) of_an_earlier_release: bool,
 }
 
 /// A node's replica of a group. Of a replica that does not run, or is on a node of release 0.2.0, only `info` is known.
@@ -97,6 +100,7 @@ impl Holdings {
             store_id: StoreId(number(&status.store_id)?),
             stopped: status.role == "stopped",
             groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
+            of_an_earlier_release: true,
             ..Self::default()
         })
     }
@@ -135,6 +139,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             unfit: Unfit::of(&metrics),
             can_rejoin: self.host().rejoining.is_possible(),
             groups,
+            of_an_earlier_release: false,
         }
     }
 }

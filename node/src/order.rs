@@ -6,7 +6,8 @@ use std::time::Duration;
 use openraft_adapters::{ClientSession, Env, SessionError};
 use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
 use openraft_engine::{
-    BasicNode, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
+    BasicNode, ChangePrecondition, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId,
+    MembershipChange, Replica,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,18 @@ pub(crate) enum Order<D> {
     /// Asks whether the removal of this store is committed. Any member answers, after the leader has confirmed that the member is up
     /// to date. Releases 0.1.0 and 0.2.0 refuse it.
     IsRemoved(Replica<u64>),
+    /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states. Answered with [`Changed`].
+    /// Releases 0.1.0 and 0.2.0 refuse it.
+    ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
+}
+
+/// The answer to [`Order::ChangeIf`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Changed {
+    /// The index of the entry that states the change, if there was anything to change.
+    Done(Option<u64>),
+    /// Another membership is in force, and stays.
+    OtherMembership,
 }
 
 /// The removal of one node.
@@ -47,6 +60,10 @@ pub(crate) fn removal(id: u64) -> MembershipChange<u64, BasicNode> {
 }
 
 impl<D> Order<D> {
+    pub(crate) fn change(change: MembershipChange<u64, BasicNode>, force: bool) -> Self {
+        if force { Self::ForceChange(change) } else { Self::Change(change) }
+    }
+
     /// Whether the order is idempotent, so that it may be sent again if its outcome is unknown.
     pub(crate) fn is_repeatable(&self) -> bool {
         // A second request to open a session might open it again after it has expired.
@@ -126,8 +143,11 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
             counters.note_write(&written, env.now().since(begun));
             written_as(written)
         }
-        Order::Change(wanted) => change(raft, env, wanted, false, within).await,
-        Order::ForceChange(wanted) => change(raft, env, wanted, true, within).await,
+        Order::Change(wanted) => change(raft, env, wanted, false, None, within).await,
+        Order::ForceChange(wanted) => change(raft, env, wanted, true, None, within).await,
+        Order::ChangeIf { change: wanted, force, membership } => {
+            change(raft, env, wanted, force, Some(membership), within).await
+        }
         Order::Transfer(to) => transfer(raft, to).await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),
@@ -164,18 +184,25 @@ fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
     }
 }
 
+/// Changes the members; with `only_of`, as [`Order::ChangeIf`] says.
 async fn change<C: NodeTypeConfig>(
     raft: &Raft<C>,
     env: &Env,
     wanted: MembershipChange<u64, BasicNode>,
     force: bool,
+    only_of: Option<LogId<u64>>,
     within: Duration,
 ) -> Outcome {
+    let done = |index: Option<u64>| match only_of {
+        Some(_) => Outcome::done(&Changed::Done(index)),
+        None => Outcome::done(&index),
+    };
+    let conditions = only_of.map(ChangePrecondition::Membership).into_iter().collect();
     let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
     let change = async {
         match force {
-            true => raft.force_membership_change(wanted, Vec::new()).await,
-            false => raft.change_membership(wanted).await,
+            true => raft.force_membership_change(wanted, conditions).await,
+            false => raft.change_membership_if(wanted, conditions).await,
         }
     };
     match env.timeout(within, change).await {
@@ -185,10 +212,12 @@ async fn change<C: NodeTypeConfig>(
         }))))
             if removal =>
         {
-            Outcome::done(&None::<u64>)
+            done(None)
         }
-        result => changed(result, within)
-            .map_or_else(|outcome| outcome, |log_id| Outcome::done(&Some(log_id.index))),
+        Ok(Err(ChangeMembershipError::Refused(ChangeRefused::Precondition { .. }))) => {
+            Outcome::done(&Changed::OtherMembership)
+        }
+        result => changed(result, within).map_or_else(|outcome| outcome, |log_id| done(Some(log_id.index))),
     }
 }
 

@@ -1,12 +1,14 @@
 //! Removes nodes from the cluster, unless a group needs them.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use openraft_engine::{BasicNode, MembershipChange};
+use openraft_core::RaftMetrics;
+use openraft_engine::{BasicNode, MembershipChange, Timestamp};
 use tokio::sync::MutexGuard;
 
-use crate::census::{CENSUS_WITHIN, named};
-use crate::order::{Order, removal};
+use crate::census::{CENSUS_WITHIN, Census, named};
+use crate::order::{Changed, Order, removal};
 use crate::{Consistency, NodeTypeConfig, RaftNode, WriteError};
 
 /// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`].
@@ -40,6 +42,15 @@ fn apply(change: &MembershipChange<u64, BasicNode>, members: &mut BTreeSet<u64>)
     }
 }
 
+/// Whether `change` removes a node from some membership.
+fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
+    match change {
+        MembershipChange::RemoveNodes(_) | MembershipChange::ReplaceNodes(_) => true,
+        MembershipChange::Batch(changes) => changes.iter().any(may_remove),
+        _ => false,
+    }
+}
+
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Like [`remove_member`](Self::remove_member), without the checks that `how` skips. Returns the index of the committed entry
     /// with the new membership, or `None` if the node is not a member.
@@ -50,47 +61,99 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the node may still be removed.
     pub async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
-        let change = removal(how.id);
-        let _turn = if how.despite_groups { None } else { self.check_groups(&change).await? };
-        self.order(if how.force { Order::ForceChange(change) } else { Order::Change(change) }).await
+        match how.despite_groups {
+            true => self.order(Order::change(removal(how.id), how.force)).await,
+            false => self.change_unless_needed(removal(how.id), how.force).await,
+        }
     }
 
-    /// Refuses a change of the cluster that removes a node which a group needs. Keep the result until the change is done.
-    pub(crate) async fn check_groups(
+    /// Changes the members, unless that removes a node of the cluster which a group needs.
+    pub(crate) async fn change_unless_needed(
         &self,
-        change: &MembershipChange<u64, BasicNode>,
-    ) -> Result<Option<MutexGuard<'_, ()>>, WriteError> {
-        let members: BTreeSet<u64> =
-            self.raft().metrics().borrow().membership.membership.nodes().keys().copied().collect();
-        let mut staying = members.clone();
-        apply(change, &mut staying);
-        let leaving = &members - &staying;
-        if leaving.is_empty() || self.replica.group().is_some() {
-            return Ok(None);
+        change: MembershipChange<u64, BasicNode>,
+        force: bool,
+    ) -> Result<Option<u64>, WriteError> {
+        if !may_remove(&change) || self.replica.group().is_some() {
+            return self.order(Order::change(change, force)).await;
         }
-        let turn = match self.host().removing.try_lock() {
-            Ok(turn) => turn,
-            Err(_) => {
-                let turn = self.host().removing.lock().await;
-                // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
-                let _ = self.confirm_read(Consistency::Linearizable).await;
-                turn
+        let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
+        loop {
+            let census = self.census(None, CENSUS_WITHIN).await;
+            check_groups(&census, &change)?;
+            if let Changed::Done(index) = self.change_as_found(&census, change.clone(), force, end).await? {
+                return Ok(index);
             }
-        };
-        let endangered = self.census(None, CENSUS_WITHIN).await.endangered_by(&leaving);
-        if endangered.is_empty() {
-            return Ok(Some(turn));
         }
-        Err(WriteError::Refused {
-            reason: format!(
-                "without {}, {} would have no majority of voters that answer and are in the cluster. First move those replicas to \
-                 other nodes, or start the voters that do not answer. To remove it anyway, use --despite-groups \
-                 (?despite_groups=true)",
-                named("node", &leaving),
-                named("group", &endangered)
-            ),
-        })
     }
+
+    /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the membership.
+    async fn turn_to_remove(&self) -> MutexGuard<'_, ()> {
+        if let Ok(turn) = self.host().removing.try_lock() {
+            return turn;
+        }
+        let turn = self.host().removing.lock().await;
+        // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
+        let _ = self.confirm_read(Consistency::Linearizable).await;
+        turn
+    }
+
+    /// When a write that begins now is given up.
+    pub(crate) fn end_of_a_write(&self) -> Timestamp {
+        self.host().env.now() + Duration::from_millis(self.config().write_timeout_ms)
+    }
+
+    /// Changes the members if they are still those of `census`: another node may have removed one since. If they are not, waits
+    /// until this node knows that the other change is finished, or until `end`.
+    pub(crate) async fn change_as_found(
+        &self,
+        census: &Census,
+        change: MembershipChange<u64, BasicNode>,
+        force: bool,
+        end: Timestamp,
+    ) -> Result<Changed, WriteError> {
+        let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
+        let Some(membership) = census.membership.filter(|_| is_understood) else {
+            return self.order(Order::change(change, force)).await.map(Changed::Done);
+        };
+        let changed = self.order(Order::ChangeIf { change, force, membership }).await?;
+        let (env, mut metrics) = (&self.host().env, self.raft().metrics());
+        let has_changed = |metrics: &RaftMetrics<C>| {
+            let stored = &metrics.membership;
+            stored.log_id != Some(membership)
+                && stored.log_id <= metrics.committed
+                && !stored.membership.is_joint()
+        };
+        let knows_others = async { metrics.wait_for(has_changed).await.is_ok() };
+        if changed == Changed::OtherMembership
+            && !(env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false))
+        {
+            // An earlier attempt of this order, whose answer was lost, may have made that change.
+            let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
+            return Err(WriteError::OutcomeUnknown { reason });
+        }
+        Ok(changed)
+    }
+}
+
+/// Refuses a change that removes a node which a group needs.
+fn check_groups(census: &Census, change: &MembershipChange<u64, BasicNode>) -> Result<(), WriteError> {
+    let members: BTreeSet<u64> = census.members.keys().copied().collect();
+    let mut staying = members.clone();
+    apply(change, &mut staying);
+    let leaving = &members - &staying;
+    let endangered = census.endangered_by(&leaving);
+    if endangered.is_empty() {
+        return Ok(());
+    }
+    Err(WriteError::Refused {
+        reason: format!(
+            "without {}, {} would have no majority of voters that answer and are in the cluster. First move those replicas to \
+             other nodes, or start the voters that do not answer. To remove it anyway, use --despite-groups \
+             (?despite_groups=true)",
+            named("node", &leaving),
+            named("group", &endangered)
+        ),
+    })
 }
 
 #[cfg(test)]
@@ -111,6 +174,7 @@ mod tests {
         ] {
             let mut members = BTreeSet::from([1, 2, 3]);
             apply(&change, &mut members);
+            assert_eq!(may_remove(&change), left.len() < 3, "{change:?}");
             assert_eq!(Vec::from_iter(members), left, "{change:?}");
         }
     }

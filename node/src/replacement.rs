@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::census::{CENSUS_WITHIN, Census, FoundGroup, is_quorum, named};
 use crate::forward::Address;
 use crate::holdings::Holdings;
-use crate::order::{Order, Outcome, removal};
+use crate::order::{Changed, Order, Outcome, removal};
 use crate::rejoining::{REJOIN_PATH, RejoinOrder};
 use crate::whois::Found;
-use crate::{Consistency, NodeTypeConfig, RaftNode, Removal, WriteError, check};
+use crate::{Consistency, NodeTypeConfig, RaftNode, WriteError, check};
 
 /// How many groups remove the old replica at the same time.
 const AT_ONCE: usize = 64;
@@ -180,21 +180,29 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         replaced.await.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
     }
 
-    async fn replace(&self, id: u64, address: Option<String>) -> Result<Replacement, WriteError> {
-        let turn = self.host().removing.lock().await;
+    async fn replace(&self, id: u64, mut address: Option<String>) -> Result<Replacement, WriteError> {
+        let (turn, end) = (self.host().removing.lock().await, self.end_of_a_write());
         let up_to_date = self.confirm_read(Consistency::Linearizable).await;
-        let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
-        if let Some(reason) = self.why_no_member() {
-            return Err(WriteError::NoMember { reason });
-        }
-        let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
-        up_to_date.map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
-        if plan.remove {
-            self.remove(Removal { despite_groups: true, ..Removal::of(id) }).await?;
-            tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
-        }
+        let (census, plan) = loop {
+            let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
+            if let Some(reason) = self.why_no_member() {
+                return Err(WriteError::NoMember { reason });
+            }
+            let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
+            up_to_date.as_ref().map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
+            address = census.members.get(&id).map(|(_, known)| known.clone()).or(address);
+            if !plan.remove {
+                break (census, plan);
+            }
+            if let Changed::Done(_) = self.change_as_found(&census, removal(id), false, end).await? {
+                tracing::info!(
+                    node = id,
+                    "a node was removed from the cluster, to come back with a new store"
+                );
+                break (census, plan);
+            }
+        };
         drop(turn);
-        let address = census.members.get(&id).map(|(_, known)| known.clone()).or(address);
         let node = match plan.tell.zip(address) {
             Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,
             None if plan.takes_part => ReplacedNode::TakesPart,

@@ -6,6 +6,7 @@ pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
     let answer =
         |id: &u64| (*id, Holdings { id: *id, store_id: store(*id), can_rejoin: true, ..Holdings::default() });
     Census {
+        membership: None,
         members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
         voter_sets: vec![(1..=count).collect()],
         answers: answering.iter().map(answer).collect(),

@@ -181,15 +181,19 @@ async fn a_removal_that_would_take_the_majority_of_a_group_is_refused_unless_the
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_removals_at_once_the_second_sees_the_first() {
-    let dir = tempfile::tempdir().unwrap();
-    let (_, nodes) = with_a_group(dir.path()).await;
-    let removed = tokio::join!(nodes[0].remove_member(2), nodes[0].remove_member(3));
-    assert!(
-        matches!(
-            removed,
-            (Ok(()), Err(WriteError::Refused { .. })) | (Err(WriteError::Refused { .. }), Ok(()))
-        ),
-        "{removed:?}"
-    );
-    end(nodes).await;
+    // Both at one node, and at two.
+    for asked in [0, 2] {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, nodes) = with_a_group(dir.path()).await;
+        let removed = tokio::join!(nodes[0].remove_member(2), nodes[asked].remove_member(3));
+        let needs = |reason: &str| reason.contains("the group 7");
+        assert!(
+            matches!(
+                &removed,
+                (Ok(()), Err(WriteError::Refused { reason })) | (Err(WriteError::Refused { reason }), Ok(())) if needs(reason)
+            ),
+            "{removed:?}"
+        );
+        end(nodes).await;
+    }
 }
