@@ -129,7 +129,8 @@ impl Disk for Directory {
 
 /// Writes zeros. A file with a length but without written blocks would have to get them later, at each sync.
 fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
-    let zeros = vec![0; 1 << 20];
+    // Small, because the allocator keeps this memory for the thread that makes the files.
+    let zeros = vec![0; 64 << 10];
     let mut left = bytes;
     while left > 0 {
         let now = left.min(zeros.len() as u64);
