@@ -324,7 +324,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     }
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
-    /// you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved.
+    /// you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
+    /// waits long should end when the node is [closing](RaftNode::closing).
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
@@ -404,7 +405,8 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     }
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
-    /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved.
+    /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
+    /// waits long should end when the node is [closing](RaftNode::closing).
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
         self.settings.routes = Some(Box::new(|node| routes(node.clone())));

@@ -89,6 +89,11 @@ impl<A: Protocol> Group<A> {
         self.node.stopped().await
     }
 
+    /// Waits until the node of this replica begins to shut down; see [`RaftNode::closing`].
+    pub async fn closing(&self) {
+        self.node.closing().await;
+    }
+
     /// The state of this replica, and of its group as far as it knows.
     pub fn status(&self) -> NodeStatus {
         self.node.status()

@@ -37,10 +37,19 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     pub(crate) rejoining: Arc<Rejoining>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
-    /// Tells the server to finish its requests and end.
-    pub(crate) stop: watch::Sender<bool>,
+    pub(crate) phase: watch::Sender<Phase>,
     /// `None` after [`close`](Self::close).
     pub(crate) open: Mutex<Option<Open<C>>>,
+}
+
+/// How far the node is in ending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    Running,
+    /// It hands over its leaderships, and still accepts connections.
+    Closing,
+    /// Its server finishes the open requests, and ends.
+    Draining,
 }
 
 /// The values that use the store. A shutdown drops them, so the directory may be opened again even if there are still handles to
@@ -77,9 +86,23 @@ impl<C: NodeTypeConfig> Host<C> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Goes on to `phase`, unless the node is further already.
+    pub(crate) fn enter(&self, phase: Phase) {
+        self.phase.send_modify(|present| *present = phase.max(*present));
+    }
+
+    /// Completes when the node is in `phase` or further.
+    pub(crate) fn reached(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<C> {
+        let mut present = self.phase.subscribe();
+        async move {
+            // An error means that the host was dropped, which comes after all phases.
+            let _ = present.wait_for(|present| *present >= phase).await;
+        }
+    }
+
     /// Ends the node's tasks, and lets go of its store and its groups.
     pub(crate) fn close(&self) {
-        self.stop.send_replace(true);
+        self.enter(Phase::Draining);
         // Drop it after the lock is released: a task that ends may drop the last handle of the node, which closes again.
         let open = self.open().take();
         drop(open);

@@ -182,15 +182,20 @@ impl<A: Protocol> Node<A> {
         self.own.stopped().await
     }
 
-    /// Stops the node: it accepts no new connections, finishes the present requests, and hands over its leadership.
-    /// When this returns, the directory may be opened again.
+    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose should wait for this too; see
+    /// [`RaftNode::closing`].
+    pub async fn closing(&self) {
+        self.own.closing().await;
+    }
+
+    /// Stops the node: it hands over every group that it leads, then accepts no new connections, and finishes the present
+    /// requests. When this returns, the directory may be opened again.
     ///
     /// # Errors
     /// If the node had already stopped for another reason.
     ///
     /// # Cancellation
-    /// If the future is dropped, the node may be stopped only in part: its server ends, but Raft may continue to run.
-    /// Call this again, or drop all handles.
+    /// If the future is dropped, the node may be stopped only in part. Call this again, or drop all handles.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
         self.raft_node().shutdown().await
     }

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use crate::arrival::Waiting;
 use crate::census::advice_for_groups;
+use crate::host::Phase;
 use crate::misfit::{self, Unfit, votes_alone};
 use crate::whois::Found;
 use crate::{NodeTypeConfig, RaftNode};
@@ -326,6 +327,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let metrics = self.raft().metrics().borrow().clone();
         if let Some(fatal) = &metrics.fatal {
             return Some(self.host().why_stopped(fatal.clone()).to_string());
+        }
+        if *self.host().phase.borrow() >= Phase::Closing {
+            return Some("the node is shutting down".to_owned());
         }
         if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
             return Some(reason);

@@ -22,7 +22,7 @@ use super::network::Network;
 use super::{GroupParts, OfParts, Settings};
 use crate::arrival::{Arrival, Surroundings, Waiting};
 use crate::forward::Forwarder;
-use crate::host::{Host, Open, ServerTask};
+use crate::host::{Host, Open, Phase, ServerTask};
 use crate::metrics::Counters;
 use crate::rejoining::{Note, Rejoining};
 use crate::replica::{OwnGroup, Replica, WhichGroup};
@@ -281,7 +281,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             forwarder: Forwarder::new(self.env.clone(), dialer, token),
             rejoining: self.rejoining.clone(),
             removing: tokio::sync::Mutex::new(()),
-            stop: watch::Sender::new(false),
+            phase: watch::Sender::new(Phase::Running),
             open: Mutex::new(Some(open)),
         });
         let own = OwnGroup { listed: self.addresses.list.clone(), details: self.settings.details.clone() };
@@ -317,7 +317,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             limits: settings.limits,
         };
         let (report, ended) = oneshot::channel();
-        let stopped = until(node.host().stop.subscribe());
+        let stopped = node.host().reached(Phase::Draining);
         let serving = openraft_network_http::serve_with_tls(listener, parts, settings.tls, stopped);
         let serving = or_end(node.raft().clone(), "the server", serving);
         let task = env.spawn("server", async move {
@@ -399,9 +399,4 @@ async fn listen(
         return Ok((listener, bound.to_string()));
     }
     Ok((listener, listen))
-}
-
-async fn until(mut stopped: watch::Receiver<bool>) {
-    // Stop too if the sender was dropped.
-    let _ = stopped.wait_for(|stop| *stop).await;
 }

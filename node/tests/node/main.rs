@@ -9,6 +9,8 @@ mod admin;
 #[cfg(all(feature = "sled", feature = "routes"))]
 #[path = "../../../network-http/tests/network/certificates.rs"]
 mod certificates;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod closing;
 #[cfg(feature = "sled")]
 mod clusters;
 #[cfg(feature = "sled")]
