@@ -109,6 +109,21 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change(|tx| RaftMsg::RaiseVersion { to, tx }).await
     }
 
+    /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the cluster formed, that
+    /// all its nodes know the version `to`. So those need not answer now. Members that have joined since must.
+    ///
+    /// # Errors
+    /// Like [`raise_version`](Self::raise_version).
+    ///
+    /// # Cancellation
+    /// Like [`change_membership`](Self::change_membership).
+    pub async fn raise_agreed_version(
+        &self,
+        to: ClusterVersion,
+    ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
+        self.change(|tx| RaftMsg::RaiseAgreedVersion { to, tx }).await
+    }
+
     /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept changes, and
     /// sends it again.
     async fn change(&self, message: impl Fn(Answer<C>) -> RaftMsg<C>) -> Changed<C> {

@@ -115,6 +115,11 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
         to: Option<ClusterVersion>,
         tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
     },
+    /// A caller raises the version of a new cluster to one that all its first nodes know.
+    RaiseAgreedVersion {
+        to: ClusterVersion,
+        tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
+    },
     /// A caller hands leadership over.
     TransferLeader { to: Option<C::NodeId>, tx: oneshot::Sender<Result<(), TransferRefused<C::NodeId>>> },
     /// A caller triggers an action. The answer says whether there was anything to do.

@@ -80,21 +80,42 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         known: &BTreeMap<NID, ClusterVersion>,
     ) {
         self.enter("raise_version");
-        let planned = self.plan_version(to, known);
+        let planned = self.plan_version(to, known, None);
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// The membership with the raised version; `None` if there is nothing to raise.
+    /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes have all shown that they understand `to` when
+    /// they formed it. These need not answer now. One that has since shown an older version still keeps the version down.
+    pub fn raise_agreed_version(
+        &mut self,
+        now: Timestamp,
+        token: u64,
+        to: ClusterVersion,
+        known: &BTreeMap<NID, ClusterVersion>,
+    ) {
+        self.enter("raise_agreed_version");
+        let planned = self.plan_version(Some(to), known, Some(to));
+        self.begin_or_refuse(now, token, planned);
+    }
+
+    /// The membership with the raised version; `None` if there is nothing to raise. The nodes of the first membership have shown
+    /// that they understand `agreed`.
     fn plan_version(
         &self,
         to: Option<ClusterVersion>,
         known: &BTreeMap<NID, ClusterVersion>,
+        agreed: Option<ClusterVersion>,
     ) -> Planned<NID, N> {
         let leader = self.may_change()?;
         let membership = &self.membership().membership;
         let others = || membership.nodes().keys().filter(|id| **id != self.id());
         let answers = |id: &NID| leader.followers.get(id).is_some_and(|follower| follower.reachable);
-        let shown = |id: &NID| known.get(id).copied().filter(|_| answers(id));
+        let is_founder =
+            |id: &NID| membership.nodes().get(id).is_some_and(|member| member.admitted.index == 0);
+        let shown = |id: &NID| match agreed {
+            Some(agreed) if is_founder(id) => Some(known.get(id).copied().unwrap_or(agreed)),
+            _ => known.get(id).copied().filter(|_| answers(id)),
+        };
         let common = others().filter_map(shown).fold(ClusterVersion::NEWEST, ClusterVersion::min);
         let now = membership.version();
         let enough = match to {

@@ -1,11 +1,12 @@
 //! A turn: take what is ready, then read the time, hand everything to the engine, carry out its commands.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use openraft_adapters::RaftTypeConfig;
-use openraft_engine::{LogIdOptionExt, Timestamp};
+use openraft_engine::{ClusterVersion, LogIdOptionExt, Timestamp};
 use tokio::task::coop;
 
 use super::callers::NOBODY;
@@ -261,9 +262,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             RaftMsg::RaiseVersion { to, tx } => {
                 let token = self.token(Responder::Membership(tx));
-                let networks = self.work.networks.iter();
-                let known = networks.filter_map(|(id, peer)| Some((*id, peer.network.known_version()?)));
-                self.engine.raise_version(now, token, to, &known.collect());
+                let known = self.known_versions();
+                self.engine.raise_version(now, token, to, &known);
+            }
+            RaftMsg::RaiseAgreedVersion { to, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                let known = self.known_versions();
+                self.engine.raise_agreed_version(now, token, to, &known);
             }
             RaftMsg::TransferLeader { to, tx } => {
                 let token = self.token(Responder::Transfer(tx));
@@ -330,6 +335,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
         }
         self.execute(None)
+    }
+
+    /// The newest version that each peer has shown to know.
+    fn known_versions(&self) -> BTreeMap<C::NodeId, ClusterVersion> {
+        self.work
+            .networks
+            .iter()
+            .filter_map(|(id, peer)| Some((*id, peer.network.known_version()?)))
+            .collect()
     }
 
     /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only the leader's

@@ -61,6 +61,28 @@ fn a_member_that_does_not_know_the_version_or_does_not_answer_keeps_it_down() {
 }
 
 #[test]
+fn an_agreed_version_needs_no_answer_of_those_who_formed_the_cluster_but_of_all_others() {
+    let agree = |node: &mut Bench, known: &[(u64, ClusterVersion)]| {
+        let token = node.token();
+        node.engine.raise_agreed_version(node.now, token, STATED, &known.iter().copied().collect());
+        node.run();
+        token
+    };
+    let mut node = leader();
+    let admit = [(4, NewNode { store_id: replica(4).store_id, node: (), promote: false })].into();
+    let token = node.token();
+    node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
+    node.run();
+    spread(&mut node, &[2, 3, 4]);
+
+    let token = agree(&mut node, &[(2, FIRST)]);
+    let behind = [(2, Some(FIRST)), (4, None)].into();
+    assert_eq!(refusal_of(&mut node, token), ChangeRefused::MembersBehind { to: STATED, behind });
+    agree(&mut node, &[(4, STATED)]);
+    assert_eq!(version(&node), STATED);
+}
+
+#[test]
 fn there_is_no_way_to_a_version_that_this_program_does_not_know() {
     let mut node = leader();
     let newer = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
