@@ -71,8 +71,8 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it has led them for five
     /// minutes. Set it on all nodes. Default: no. See also [`MultiRaft::spread_leaders`].
     pub spread_leaders: bool,
-    /// Returns the version that the cluster of nodes has now. The groups follow it, some seconds later. So one order of an operator
-    /// raises all. Default: always the first version.
+    /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others follow it some seconds
+    /// later. So one order of an operator raises all. Default: always the first version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
     /// Returns the nodes of the cluster, or `None` while this node does not know them yet. [`MultiRaft::lead`] asks them before it
     /// creates a group. Default: no nodes, so that `lead` takes every group for new of which this node has no replica.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, TaskHandle};
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts, StartError};
-use openraft_engine::{ClusterId, MembershipChange, Misfit, Timestamp};
+use openraft_engine::{ClusterId, ClusterVersion, MembershipChange, Misfit, Timestamp};
 use tokio::sync::watch;
 
 use crate::GroupError;
@@ -175,6 +175,19 @@ impl<C: RaftTypeConfig> Running<C> {
     }
 }
 
+/// Gives a new group its version while it has one member. Later, every member would have to answer.
+async fn begin_with<C: RaftTypeConfig>(version: ClusterVersion, raft: &Raft<C>) -> Result<(), String> {
+    if version > ClusterVersion::FIRST {
+        raft.trigger().elect().await.map_err(|fatal| fatal.to_string())?;
+        raft.wait(None).leader().await.map_err(|error| error.to_string())?;
+        if let Err(error) = raft.raise_version(Some(version)).await {
+            // Upkeep tries again.
+            tracing::debug!(%version, %error, "a new group begins with the first version");
+        }
+    }
+    Ok(())
+}
+
 impl<C: RaftTypeConfig> Inner<C> {
     /// Starts the replica that `record` describes. If it is not a member yet, it begins to ask for that.
     pub(crate) async fn start_replica(
@@ -215,6 +228,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);
             raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
             identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
+            begin_with((parts.version)(), &raft).await.map_err(failed)?;
         } else if !joins && !raft.is_initialized() {
             // If it has stopped already, all the better.
             let _ = raft.shutdown().await;

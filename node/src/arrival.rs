@@ -2,26 +2,26 @@
 //! it keeps the answers to forming peers up to date with the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
-use openraft_adapters::{Env, IdentityStore};
+use openraft_adapters::{Env, Identity, IdentityStore};
 use openraft_core::formation::{self, Formation, FormationStatus, PeerFormation};
 use openraft_core::join::{JoinError, Joining};
-use openraft_core::{ChangeMembershipError, Raft, RaftMetrics};
-use openraft_engine::{BasicNode, ChangeRefused, ClusterId, ClusterVersion, Member, MembershipChange};
+use openraft_core::{Raft, RaftMetrics};
+use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
 use openraft_multi::{MultiRaft, Standing};
 use openraft_network_http::Dialer;
 use tokio::sync::watch;
 
+use crate::forward::Forwarder;
 use crate::parts::NodeNetwork;
 use crate::rejoining::{Note, Rejoining};
+use crate::versions::{AskVersions, Versions};
 use crate::whois::{Found, whois};
 use crate::{NodeTypeConfig, Token};
 
-/// How long the first leader of a cluster waits before it checks the versions of the other nodes again.
-const VERSION_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that has moved waits before it tells its new address again.
@@ -52,6 +52,9 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) token: Option<Token>,
     pub(crate) groups: Option<MultiRaft<C>>,
     pub(crate) rejoining: Arc<Rejoining>,
+    pub(crate) versions: Arc<Versions<C>>,
+    /// See [`AskVersions::forwarder`].
+    pub(crate) forwarder: Option<Forwarder>,
 }
 
 /// What a node that arrives waits for, in words for an operator.
@@ -115,11 +118,14 @@ impl<C: NodeTypeConfig> Surroundings<C> {
 
     /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the node ends.
     pub(crate) async fn arrive(self, arrival: Arrival<C>, standing: watch::Sender<Standing>) {
+        let work = async {
+            tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&self.raft))
+        };
         tokio::select! {
             biased;
             // The node has ended.
             _ = self.raft.wait_for_event(|_| false) => {}
-            () = self.become_member(arrival, &standing) => {}
+            _ = work => {}
         }
     }
 
@@ -129,7 +135,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
             standing.send_replace(Standing::Member);
             if matches!(arrived, Arrival::Forming) {
                 // `follow` ends only with the node.
-                tokio::join!(self.formation.follow(&self.raft), self.begin_with_the_newest_version());
+                self.formation.follow(&self.raft).await;
                 return;
             }
         }
@@ -301,32 +307,22 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// The first leader of a new cluster raises it to the newest version, if all listed nodes know that version. A new
-    /// cluster has no earlier release to go back to. If a node is older, or the leader fails first, an operator must
-    /// raise it.
-    async fn begin_with_the_newest_version(&self) {
-        let mut metrics = self.raft.metrics();
-        loop {
-            let found = metrics.wait_for(|m| m.current_leader.is_some() || m.fatal.is_some()).await;
-            if !found.is_ok_and(|m| m.current_leader == Some(m.id)) {
-                return;
-            }
-            match self.raft.raise_version(Some(ClusterVersion::NEWEST)).await {
-                // Not all have answered yet.
-                Err(ChangeMembershipError::Refused(ChangeRefused::MembersBehind { behind, .. }))
-                    if behind.values().all(Option::is_none) => {}
-                Err(ChangeMembershipError::Refused(
-                    ChangeRefused::InProgress { .. } | ChangeRefused::Transferring { .. },
-                )) => {}
-                _ => return,
-            }
-            self.env.sleep(VERSION_PAUSE).await;
-        }
-    }
-
     async fn form(&self) -> Result<(), String> {
-        let nodes = self.formation.form(&*self.network, &self.env).await;
+        let Identity { replica, cluster_name, .. } = self.identity.identity();
+        let network = AskVersions {
+            network: self.network.clone(),
+            forwarder: self.forwarder.clone(),
+            versions: self.versions.clone(),
+            store_id: replica.store_id,
+            cluster_id: formation::cluster_id(&cluster_name, self.formation.list()),
+            others: self.formation.list().len().saturating_sub(1),
+            known: Mutex::default(),
+        };
+        let nodes = self.formation.form(&network, &self.env).await;
         let nodes = nodes.map_err(|error| format!("no cluster can be formed: {error}"))?;
+        if network.others == 0 {
+            network.settle().await;
+        }
         let initialized = self.formation.initialize(&self.raft, nodes).await;
         initialized.map_err(|error| format!("the cluster cannot be initialised: {error}"))
     }

@@ -51,8 +51,7 @@ impl<A: Protocol> Group<A> {
         self.node.write(command).await.map(|written| written.reply)
     }
 
-    /// Opens a client session of this group; see [`RaftNode::open_session`]. A new group has sessions after some seconds, if
-    /// its cluster has a version with them.
+    /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its cluster has.
     ///
     /// # Errors
     /// Like [`RaftNode::open_session`].

@@ -14,6 +14,7 @@ use crate::forward::Forwarder;
 use crate::metrics::Counters;
 use crate::rejoining::Rejoining;
 use crate::status::DiskCounters;
+use crate::versions::Versions;
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](crate::replica::Replica) of the group 0 does.
 pub(crate) struct Host<C: NodeTypeConfig> {
@@ -35,6 +36,7 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     pub(crate) disk: DiskCounters,
     pub(crate) forwarder: Forwarder,
     pub(crate) rejoining: Arc<Rejoining>,
+    pub(crate) versions: Arc<Versions<C>>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
     pub(crate) phase: watch::Sender<Phase>,

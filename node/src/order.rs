@@ -12,7 +12,7 @@ use openraft_engine::{
 use serde::{Deserialize, Serialize};
 
 use crate::NodeTypeConfig;
-use crate::metrics::Counters;
+use crate::host::Host;
 
 /// The largest encoded size of an order without the proposal in it: its kind and its client session.
 pub(crate) const ORDER_OVERHEAD_BYTES: usize = 64;
@@ -117,11 +117,11 @@ impl Outcome {
 /// Carries `order` out here, if this node leads, in about `within`.
 pub(crate) async fn carry_out<C: NodeTypeConfig>(
     raft: &Raft<C>,
-    env: &Env,
-    counters: &Counters,
+    host: &Host<C>,
     order: Order<C::D>,
     within: Duration,
 ) -> Outcome {
+    let Host { env, counters, versions, .. } = host;
     if let Some(fatal) = raft.metrics().borrow().fatal.clone() {
         // It is not even handed over.
         return Outcome::NotTaken(fatal.to_string());
@@ -133,10 +133,16 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
             counters.note_write(&written, env.now().since(begun));
             written_as(written)
         }
-        Order::OpenSession(client_id) => match raft.open_client_session(client_id, within).await {
-            Ok(log_id) => Outcome::done(&log_id),
-            Err(error) => not_written(error),
-        },
+        Order::OpenSession(client_id) => {
+            let begun = env.now();
+            if let Err(reason) = versions.await_sessions(raft, within).await {
+                return Outcome::NotTaken(reason);
+            }
+            match raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await {
+                Ok(log_id) => Outcome::done(&log_id),
+                Err(error) => not_written(error),
+            }
+        }
         Order::WriteInSession(session, data) => {
             let begun = env.now();
             let written = raft.client_write_in_session(session, data, within).await;

@@ -218,7 +218,7 @@ async fn judge<C: NodeTypeConfig>(
     match values::decode::<Order<C::D>>(order) {
         Ok(order) => {
             let within = Duration::from_millis(address.within_ms);
-            carry_out(raft, &host.env, &host.counters, order, within).await
+            carry_out(raft, host, order, within).await
         }
         Err(cause) => not_understood(cause),
     }

@@ -11,7 +11,7 @@ use openraft_adapters::{Env, IdentityStore, RaftLogStorage, RaftStateMachine, Ta
 use openraft_core::formation::Formation;
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts};
-use openraft_engine::{BasicNode, ClusterVersion};
+use openraft_engine::BasicNode;
 use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
 use openraft_network_http::{HttpNetwork, ServerParts, Tls, TlsMode};
 use tokio::net::TcpListener;
@@ -28,6 +28,7 @@ use crate::rejoining::{Note, Rejoining};
 use crate::replica::{OwnGroup, Replica, WhichGroup};
 use crate::served::Served;
 use crate::status::DiskCounters;
+use crate::versions::Versions;
 use crate::{NodeStatus, NodeTypeConfig, RaftNode, StartError, check};
 
 /// Where a node is.
@@ -57,6 +58,7 @@ struct Arriving<C: NodeTypeConfig> {
     formation: Arc<Formation<C>>,
     standing: watch::Receiver<Standing>,
     waiting: Waiting,
+    versions: Arc<Versions<C>>,
 }
 
 impl<C: NodeTypeConfig> Settings<C> {
@@ -80,14 +82,16 @@ impl<C: NodeTypeConfig> Settings<C> {
             id,
             env: self.env.take().unwrap_or_else(Env::tokio),
             network: self.network(&identity, &addresses.list),
-            rejoining: Rejoining::new(dir, self.promote),
+            rejoining: Rejoining::new(dir.clone(), self.promote),
             settings: self,
             addresses,
             identity,
         };
         let (listener, raft) = starting.start_core(listener, log, state_machine).await?;
-        let groups = starting.start_groups(groups, &raft).await?;
-        let arriving = starting.arrive(&raft, groups.clone(), note);
+        let versions =
+            Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
+        let groups = starting.start_groups(groups, &raft, versions.clone()).await?;
+        let arriving = starting.arrive(&raft, groups.clone(), note, versions);
         let (formation, join) = (arriving.formation.clone(), starting.admission(&raft));
         let node = starting.node(raft, groups, arriving, join.clone(), disk);
         starting.serve(&node, listener, formation, join);
@@ -161,6 +165,7 @@ impl<C: NodeTypeConfig> Starting<C> {
         &mut self,
         groups: Option<GroupParts<C>>,
         raft: &Raft<C>,
+        versions: Arc<Versions<C>>,
     ) -> Result<Option<MultiRaft<C>>, StartError> {
         let Some((GroupParts { store, state_machines }, network)) = groups.zip(self.network.http.clone())
         else {
@@ -177,12 +182,7 @@ impl<C: NodeTypeConfig> Starting<C> {
         parts.spread_leaders = self.settings.spread_leaders;
         parts.budget = SharedBudget::new(parts.config.memory_budget_bytes);
         parts.probe = Some((self.network.strict.clone(), |node| node.addr.clone()));
-        let metrics = raft.metrics();
-        parts.version = Arc::new(move || {
-            let metrics = metrics.borrow();
-            let is_committed = metrics.membership.log_id <= metrics.committed;
-            if is_committed { metrics.membership.membership.version() } else { ClusterVersion::FIRST }
-        });
+        parts.version = Arc::new(move || versions.for_groups());
         let metrics = raft.metrics();
         parts.members = Arc::new(move || {
             let metrics = metrics.borrow();
@@ -196,7 +196,13 @@ impl<C: NodeTypeConfig> Starting<C> {
 
     /// Begins to form or join the cluster. With a `note`, the node joins again. Call this before the server starts, because the
     /// answers to forming peers depend on it.
-    fn arrive(&self, raft: &Raft<C>, groups: Option<MultiRaft<C>>, note: Option<Note>) -> Arriving<C> {
+    fn arrive(
+        &self,
+        raft: &Raft<C>,
+        groups: Option<MultiRaft<C>>,
+        note: Option<Note>,
+        versions: Arc<Versions<C>>,
+    ) -> Arriving<C> {
         let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
         // A node that joins again helps nobody to form a cluster.
         let founders = if note.is_some() { BTreeMap::new() } else { list.clone() };
@@ -231,10 +237,12 @@ impl<C: NodeTypeConfig> Starting<C> {
             token: self.settings.token.clone(),
             groups,
             rejoining: self.rejoining.clone(),
+            versions: versions.clone(),
+            forwarder: self.network.http.is_some().then(|| self.forwarder()),
         };
         let (report, standing) = watch::channel(with.standing());
         let arriving = or_end(raft.clone(), "forming or joining the cluster", with.arrive(arrival, report));
-        Arriving { task: self.env.spawn("arrival", arriving), formation, standing, waiting }
+        Arriving { task: self.env.spawn("arrival", arriving), formation, standing, waiting, versions }
     }
 
     /// What answers nodes that ask to join.
@@ -266,7 +274,6 @@ impl<C: NodeTypeConfig> Starting<C> {
             groups,
             server: None,
         };
-        let (dialer, token) = (self.network.dialer.clone(), self.settings.token.clone());
         let host = Arc::new(Host {
             env: self.env.clone(),
             config: self.settings.config.clone(),
@@ -278,7 +285,8 @@ impl<C: NodeTypeConfig> Starting<C> {
             counters,
             transfers: self.network.transfers.clone(),
             disk,
-            forwarder: Forwarder::new(self.env.clone(), dialer, token),
+            forwarder: self.forwarder(),
+            versions: arriving.versions,
             rejoining: self.rejoining.clone(),
             removing: tokio::sync::Mutex::new(()),
             phase: watch::Sender::new(Phase::Running),
@@ -330,6 +338,10 @@ impl<C: NodeTypeConfig> Starting<C> {
         }
         tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node answers");
         tracing::info!(id, "{open_to}");
+    }
+
+    fn forwarder(&self) -> Forwarder {
+        Forwarder::new(self.env.clone(), self.network.dialer.clone(), self.settings.token.clone())
     }
 
     fn me(&self) -> BasicNode {

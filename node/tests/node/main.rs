@@ -19,6 +19,8 @@ mod groups;
 mod handles;
 mod http;
 #[cfg(feature = "sled")]
+mod new_clusters;
+#[cfg(feature = "sled")]
 mod offline;
 mod parts;
 #[cfg(all(feature = "sled", feature = "routes"))]

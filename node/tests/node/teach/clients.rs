@@ -215,14 +215,7 @@ async fn a_write_whose_answer_was_lost_is_sent_again_and_takes_effect_once() {
 async fn a_session_is_kept_over_a_restart_of_all_nodes_from_their_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let (list, nodes) = served(dir.path()).await;
-    let mut session = loop {
-        match soon(nodes[0].open_session()).await {
-            Ok(session) => break session,
-            // The first leader has not raised the version yet.
-            Err(WriteError::NoSessions { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
-            Err(error) => panic!("{error}"),
-        }
-    };
+    let mut session = soon(nodes[0].open_session()).await.unwrap();
     session.sequence = 1;
     let write = |node: &Node<Words>, session, word: &str| {
         let (node, word) = (node.clone(), word.to_owned());
@@ -265,14 +258,7 @@ async fn other_languages_write_and_read_in_json() {
         assert_eq!(post(address, "write", "\"a \\\"word\\\"\""), ("200".to_owned(), "1".to_owned()));
         assert_eq!(post(address, "read", "0"), ("200".to_owned(), "\"a \\\"word\\\"\"".to_owned()));
         assert_eq!(post(address, "read?consistency=stale", "0").0, "200");
-        let answer = loop {
-            match post(address, "session", "") {
-                // The first leader has not raised the version yet.
-                (status, said) if status == "409" => assert!(said.contains("\"no_sessions\""), "{said}"),
-                (status, said) => break (status, said),
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        };
+        let answer = post(address, "session", "");
         assert_eq!(answer.0, "200");
         let session = answer.1.split('"').nth(3).unwrap().to_owned();
         for _ in 0..2 {

@@ -1,0 +1,91 @@
+//! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is removed when the
+//! cluster has that version.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::Path;
+
+use openraft_adapters::Identity;
+use openraft_engine::{ClusterId, ClusterVersion, StoreId};
+use serde::{Deserialize, Serialize};
+
+/// The store leaves this file alone.
+pub(super) const FILE: &str = "first-version";
+/// A record has about 130 bytes.
+const MAX_BYTES: u64 = 1_024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(super) store_id: StoreId,
+    pub(super) cluster_id: ClusterId,
+    pub(super) version: ClusterVersion,
+}
+
+impl Record {
+    /// `None` also if the file is damaged: then an operator can still raise the version.
+    pub(super) fn read(dir: &Path) -> Option<Self> {
+        let mut bytes = Vec::new();
+        File::open(dir.join(FILE)).ok()?.take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
+        serde_json::from_slice(&bytes).ok()
+    }
+
+    /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one behind.
+    pub(super) fn is_of(&self, identity: &Identity<u64>) -> bool {
+        self.store_id == identity.replica.store_id && Some(self.cluster_id) == identity.cluster_id
+    }
+
+    /// A later release may have written it.
+    pub(super) fn version(&self) -> ClusterVersion {
+        self.version.min(ClusterVersion::NEWEST)
+    }
+
+    /// If a crash interrupts this, the node has not formed its cluster yet, and writes the record again.
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut file = File::create(dir.join(FILE))?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        File::open(dir)?.sync_all()
+    }
+
+    /// Removes the record in `dir`, if there is one.
+    pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+        match fs::remove_file(dir.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| File::open(dir)?.sync_all()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_engine::Replica;
+
+    use super::*;
+
+    #[test]
+    fn a_record_counts_only_whole_and_only_for_its_store_and_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store_id, cluster_id) = (StoreId(u128::MAX), ClusterId(u128::MAX - 1));
+        let record = Record { store_id, cluster_id, version: ClusterVersion::SESSIONS };
+        record.write(dir.path()).unwrap();
+        assert_eq!(Record::read(dir.path()), Some(record));
+
+        let of = |store_id, cluster_id| {
+            let replica = Replica { node_id: 1, store_id };
+            record.is_of(&Identity { replica, cluster_name: String::new(), cluster_id })
+        };
+        assert!(of(store_id, Some(cluster_id)));
+        assert!(
+            !of(StoreId(1), Some(cluster_id)) && !of(store_id, Some(ClusterId(1))) && !of(store_id, None)
+        );
+
+        let whole = fs::read(dir.path().join(FILE)).unwrap();
+        for length in 0..whole.len() {
+            fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
+            assert_eq!(Record::read(dir.path()), None, "cut to {length} bytes");
+        }
+        for _ in 0..2 {
+            Record::remove(dir.path()).unwrap();
+        }
+    }
+}
