@@ -14,7 +14,7 @@ use crate::values;
 ///
 /// Every node has one. `default()` is the state before the first command. For a snapshot, the node clones the state, and writes
 /// the clone while it applies new commands to the original. Commands wait until the clone is made, so a large state must be cheap
-/// to clone: keep it in a map whose clones share their content, such as `imbl::OrdMap`, as `raft-kv` does.
+/// to clone: keep it in a map whose clones share their content, such as `imbl::OrdMap`.
 ///
 /// Snapshots are written and read with serde. To change this, implement [`snapshot`](App::snapshot) and
 /// [`restore`](App::restore).

@@ -1,66 +1,86 @@
 //! Whether a request may be sent again. [`Client`](crate::Client), a node that forwards to its leader, and the operator's
-//! commands all decide by this.
+//! commands all decide by [`next`] and [`has_time`].
 //!
 //! An attempt has certainly had no effect only if it was never sent, or if a node says so. Any other answer may come from a
 //! proxy that has passed the request on, whatever its status is.
 
 use std::time::Duration;
 
-use serde::Deserialize;
-
 use crate::WriteError;
+use crate::api::Effect;
 
 /// A write that has had no effect so far is sent again only if this time is left, or a quarter of its time limit if that is less.
 const SHORTEST_RETRY: Duration = Duration::from_secs(1);
 /// An attempt with less time than this would time out, and so hide why the earlier ones have failed.
 const SHORTEST_ATTEMPT: Duration = Duration::from_millis(20);
 
-/// An error that a node has sent.
-#[derive(Debug, Deserialize)]
-pub struct Refusal {
-    /// Its kind.
-    pub code: String,
-    /// What happened, and what to do.
-    pub message: String,
+/// A request, with what its earlier attempts may have done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// It changes nothing.
+    Read,
+    /// A write that would take effect twice if it arrived twice. No earlier attempt has had an effect.
+    Write,
+    /// A write that may arrive twice. No earlier attempt has had an effect.
+    Repeatable,
+    /// A write that may arrive twice. An earlier attempt may have taken effect.
+    InDoubt,
 }
 
-impl Refusal {
-    /// The error in the body of an answer. `None` if no node has sent it: proxies may answer in JSON too, but with other codes.
-    pub fn of(body: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Self>(body).ok().filter(|refusal| meaning(&refusal.code).is_some())
-    }
-
-    /// What it means for a write.
-    pub fn into_error(self) -> WriteError {
-        match meaning(&self.code) {
-            Some(error) => error(self.message),
-            None => WriteError::OutcomeUnknown { reason: self.message },
+impl Sent {
+    /// A write.
+    pub fn write(repeatable: bool, in_doubt: bool) -> Self {
+        match (repeatable, in_doubt) {
+            (false, _) => Self::Write,
+            (true, false) => Self::Repeatable,
+            (true, true) => Self::InDoubt,
         }
     }
 }
 
-/// The error that a code of `openraft-node` stands for.
-fn meaning(code: &str) -> Option<fn(String) -> WriteError> {
-    Some(match code {
-        "not_proposed" | "not_ready" | "stopped" => |reason| WriteError::NotWritten { reason },
-        "overloaded" => |reason| WriteError::Overloaded { reason },
-        "outcome_unknown" => |reason| WriteError::OutcomeUnknown { reason },
-        "session_over" => |reason| WriteError::SessionOver { reason },
-        "reply_dropped" => |_| WriteError::ReplyDropped,
-        "no_sessions" => |reason| WriteError::NoSessions { reason },
-        "refused" | "unauthorized" | "unknown_route" | "method_not_allowed" | "bad_query"
-        | "change_refused" | "transfer_failed" => |reason| WriteError::Refused { reason },
-        _ => return None,
-    })
+/// What follows an attempt that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Send the request again, to another node if there is one.
+    Again,
+    /// The same, but this attempt may have taken effect.
+    AgainInDoubt,
+    /// The node is overloaded. Send the request to it again after a pause.
+    Later,
+    /// The same, or stop: the write has had no effect, and its caller may prefer to slow down.
+    LaterOrStop,
+    /// Stop. The error of this attempt is the outcome.
+    Stop,
+    /// Stop. The outcome is unknown.
+    StopInDoubt,
 }
 
-/// How much of the time `limit` must be left to send a write again that has certainly had no effect so far. If that attempt
-/// timed out, the outcome would be unknown.
-pub fn time_for_a_retry(limit: Duration) -> Duration {
-    SHORTEST_RETRY.min(limit / 4)
+/// Decides what follows an attempt that has failed with `effect`.
+pub fn next(sent: Sent, effect: Effect) -> Next {
+    match (effect, sent) {
+        (Effect::NotTaken, _) | (Effect::Unknown, Sent::Read) => Next::Again,
+        (Effect::Unknown, Sent::Write) => Next::StopInDoubt,
+        (Effect::Unknown, Sent::Repeatable | Sent::InDoubt) => Next::AgainInDoubt,
+        // Only a further attempt can resolve a doubt.
+        (Effect::Overloaded, Sent::Read | Sent::InDoubt) => Next::Later,
+        (Effect::Overloaded, Sent::Write | Sent::Repeatable) => Next::LaterOrStop,
+        // That this attempt had no effect says nothing about the earlier one, which may even be the cause of the refusal.
+        (Effect::Refused, Sent::InDoubt) => Next::StopInDoubt,
+        (Effect::Refused | Effect::Done, _) => Next::Stop,
+    }
 }
 
-/// The failed attempts of one write.
+/// Whether another attempt may begin when the time `left` remains of the request's `limit`. A write that has had no effect so
+/// far needs more time than other requests: if the attempt timed out, its outcome would be unknown.
+pub fn has_time(sent: Sent, limit: Duration, left: Duration) -> bool {
+    let needed = match sent {
+        Sent::Write | Sent::Repeatable => SHORTEST_RETRY.min(limit / 4),
+        Sent::Read | Sent::InDoubt => Duration::ZERO,
+    };
+    left >= needed.max(SHORTEST_ATTEMPT)
+}
+
+/// The failed attempts of one write, for callers that return a [`WriteError`].
 #[derive(Debug)]
 pub struct Attempts {
     limit: Duration,
@@ -86,12 +106,17 @@ impl Attempts {
     /// # Errors
     /// The outcome of the write, if it must not be sent again or that would not help.
     pub fn failed(&mut self, error: WriteError, repeatable: bool) -> Result<(), WriteError> {
-        self.last = match error {
-            WriteError::NotWritten { reason } => reason,
-            WriteError::OutcomeUnknown { reason } if repeatable => self.unknown.insert(reason).clone(),
-            // Only a further attempt can resolve the doubt.
-            WriteError::Overloaded { reason } if self.in_doubt() => reason,
-            error => return Err(error.after(self.unknown.clone())),
+        let effect = match error {
+            // These are about the node that makes the attempts, so another attempt would end in the same way.
+            WriteError::NoMember { .. } | WriteError::Stopped(_) => Effect::Refused,
+            _ => error.code().effect(),
+        };
+        self.last = match next(Sent::write(repeatable, self.in_doubt()), effect) {
+            Next::Again | Next::Later => error.into_reason(),
+            Next::AgainInDoubt => self.unknown.insert(error.into_reason()).clone(),
+            Next::LaterOrStop | Next::Stop | Next::StopInDoubt => {
+                return Err(error.after(self.unknown.clone()));
+            }
         };
         Ok(())
     }
@@ -101,8 +126,7 @@ impl Attempts {
     /// # Errors
     /// The outcome of the write, if that is too little.
     pub fn check_time(&self, left: Duration) -> Result<(), WriteError> {
-        let needed = if self.in_doubt() { Duration::ZERO } else { time_for_a_retry(self.limit) };
-        if left >= needed.max(SHORTEST_ATTEMPT) {
+        if has_time(Sent::write(true, self.in_doubt()), self.limit, left) {
             return Ok(());
         }
         Err(WriteError::NotWritten { reason: self.last.clone() }.after(self.unknown.clone()))
@@ -111,25 +135,46 @@ impl Attempts {
 
 #[cfg(test)]
 mod tests {
+    use openraft_adapters::Fatal;
+
     use super::*;
+    use crate::api::ErrorBody;
 
     const LIMIT: Duration = Duration::from_secs(5);
 
+    fn body(code: &str) -> String {
+        format!(r#"{{"code": "{code}", "message": "{code}"}}"#)
+    }
+
     fn said(code: &str) -> WriteError {
-        let body = format!(r#"{{"code": "{code}", "message": "{code}"}}"#);
-        Refusal::of(body.as_bytes()).unwrap().into_error()
+        ErrorBody::of(body(code).as_bytes()).unwrap().into()
     }
 
     #[test]
     fn a_write_is_sent_again_only_if_it_had_no_effect_or_may_be_repeated() {
-        // Each row: the code, and whether it is sent again: a plain write, a repeatable one, and such a one in doubt.
-        for (code, again) in [
-            ("not_proposed", [true, true, true]),
-            ("outcome_unknown", [false, true, true]),
-            ("overloaded", [false, false, true]),
-            ("refused", [false, false, false]),
-            ("session_over", [false, false, false]),
-        ] {
+        use Next::*;
+        // Each row: codes, and what follows for a read, a plain write, a repeatable one, and such a one in doubt.
+        let table: [(&[&str], _); 6] = [
+            (&["not_proposed", "not_ready", "stopped"], [Again, Again, Again, Again]),
+            (&["outcome_unknown"], [Again, StopInDoubt, AgainInDoubt, AgainInDoubt]),
+            (&["overloaded"], [Later, LaterOrStop, LaterOrStop, Later]),
+            (
+                &["refused", "unauthorized", "unknown_route", "method_not_allowed", "bad_query"],
+                [Stop, Stop, Stop, StopInDoubt],
+            ),
+            (
+                &["change_refused", "transfer_failed", "session_over", "no_sessions"],
+                [Stop, Stop, Stop, StopInDoubt],
+            ),
+            (&["reply_dropped"], [Stop, Stop, Stop, Stop]),
+        ];
+        for (code, expected) in
+            table.iter().flat_map(|(codes, row)| codes.iter().map(move |code| (code, row)))
+        {
+            let effect = ErrorBody::of(body(code).as_bytes()).unwrap().code.effect();
+            let sent = [Sent::Read, Sent::Write, Sent::Repeatable, Sent::InDoubt];
+            assert_eq!(sent.map(|sent| next(sent, effect)), *expected, "{code}");
+
             let mut in_doubt = Attempts::new(LIMIT);
             in_doubt.failed(said("outcome_unknown"), true).unwrap();
             let results = [
@@ -137,8 +182,22 @@ mod tests {
                 Attempts::new(LIMIT).failed(said(code), true),
                 in_doubt.failed(said(code), true),
             ];
-            assert_eq!(results.each_ref().map(Result::is_ok), again, "{code}");
-            assert!(matches!(results[2], Ok(()) | Err(WriteError::OutcomeUnknown { .. })), "{code}");
+            for (result, expected) in results.into_iter().zip(&expected[1..]) {
+                match expected {
+                    Again | AgainInDoubt | Later => assert_eq!(result, Ok(()), "{code}"),
+                    Stop | LaterOrStop => assert_eq!(result, Err(said(code)), "{code}"),
+                    StopInDoubt => {
+                        assert!(matches!(result, Err(WriteError::OutcomeUnknown { .. })), "{code}")
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_stopped_or_is_no_member_makes_no_further_attempt() {
+        for error in [WriteError::Stopped(Fatal::Stopped), WriteError::NoMember { reason: String::new() }] {
+            assert_eq!(Attempts::new(LIMIT).failed(error.clone(), true), Err(error));
         }
     }
 
@@ -152,13 +211,5 @@ mod tests {
         attempts.failed(said("outcome_unknown"), true).unwrap();
         assert_eq!(attempts.check_time(Duration::from_millis(100)), Ok(()), "nothing is left to risk");
         assert_eq!(attempts.check_time(Duration::ZERO), Err(said("outcome_unknown")));
-    }
-
-    #[test]
-    fn only_the_codes_of_nodes_count_as_the_word_of_a_node() {
-        for body in ["", "<html>", r#"{"code": 14, "message": ""}"#, r#"{"code": "timeout", "message": ""}"#]
-        {
-            assert!(Refusal::of(body.as_bytes()).is_none(), "{body}");
-        }
     }
 }

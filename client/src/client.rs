@@ -6,27 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Request, Response};
-use openraft_engine::HumanTime;
-use openraft_network_http::{Dialer, REQUIRES_TLS_HEADER, Tls, innermost};
+use hyper::Method;
+use hyper::header::HeaderValue;
+use openraft_adapters::Env;
+use openraft_engine::{HumanTime, Timestamp};
+use openraft_network_http::{Dialer, Tls};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::attempts::{Attempts, Refusal};
-use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
+use crate::api::{APP_PATH, Code, Effect, ErrorBody, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use crate::attempts::{self, Attempts, Next, Sent};
+use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use crate::sessions::{Lent, Sessions};
 use crate::targets::Targets;
 use crate::{Consistency, Protocol, ReadError, Token, WriteError, values};
-
-/// The type of a body in postcard. Any other body is JSON.
-pub const POSTCARD: &str = "application/octet-stream";
-/// The address of the leader, in an answer of another node.
-pub const LEADER_HEADER: &str = "openraft-leader";
-/// How many milliseconds the client still waits. A node that finds no leader says so before that.
-pub const WITHIN_HEADER: &str = "openraft-within-ms";
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -36,21 +29,6 @@ const LONGEST: Duration = Duration::from_secs(365 * 24 * 3_600);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Pauses before the next attempt of a write. Fails with its outcome if too little time is left then.
-async fn pause_before_write(attempts: &Attempts, end: Instant) -> Result<(), WriteError> {
-    sleep_until(end.min(Instant::now() + PAUSE)).await;
-    attempts.check_time(end.saturating_duration_since(Instant::now()))
-}
-
-/// Pauses, and returns whether there is still time for another attempt of a read. One that began just before `end` would time out, and
-/// so hide the reason for which the earlier ones have failed.
-async fn pause_before_read(end: Instant) -> bool {
-    if Instant::now() + PAUSE < end {
-        sleep(PAUSE).await;
-    }
-    Instant::now() + PAUSE < end
-}
 
 /// Uses an application from a process that is no node of its cluster. The nodes must have been
 /// built with `serve_clients()`.
@@ -80,7 +58,7 @@ async fn pause_before_read(end: Instant) -> bool {
 /// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone, and all clones share
 /// their connections.
 pub struct Client<A: Protocol> {
-    http: HttpClient,
+    exchange: Exchange,
     token: Option<Token>,
     within: Duration,
     targets: Arc<Targets>,
@@ -91,7 +69,7 @@ pub struct Client<A: Protocol> {
 impl<A: Protocol> Clone for Client<A> {
     fn clone(&self) -> Self {
         Self {
-            http: self.http.clone(),
+            exchange: self.exchange.clone(),
             token: self.token.clone(),
             within: self.within,
             targets: self.targets.clone(),
@@ -103,26 +81,7 @@ impl<A: Protocol> Clone for Client<A> {
 
 impl<A: Protocol> fmt::Debug for Client<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("addresses", &self.targets.addresses).finish_non_exhaustive()
-    }
-}
-
-/// Why a request has no answer with a value.
-enum Failure {
-    /// It did not reach the node.
-    NotSent(String),
-    /// Perhaps the node has carried it out.
-    Lost(String),
-    /// The node says why.
-    Answered(Refusal),
-}
-
-/// What a failure means for a write.
-fn write_error(failure: Failure) -> WriteError {
-    match failure {
-        Failure::NotSent(reason) => WriteError::NotWritten { reason },
-        Failure::Lost(reason) => WriteError::OutcomeUnknown { reason },
-        Failure::Answered(refusal) => refusal.into_error(),
+        f.debug_struct("Client").field("addresses", &self.targets.addresses()).finish_non_exhaustive()
     }
 }
 
@@ -130,8 +89,9 @@ impl<A: Protocol> Client<A> {
     /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough. This opens no
     /// connection: the first call does.
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
+        let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
         Self {
-            http: http_client(Dialer::new(None, CONNECT_WITHIN)),
+            exchange: Exchange::new(env_of_caller(), dialer, Connections::Shared),
             targets: Arc::new(Targets::new(addresses.into_iter().map(Into::into).collect())),
             token: None,
             within: WITHIN,
@@ -144,13 +104,22 @@ impl<A: Protocol> Client<A> {
     /// `NodeBuilder::tls`.
     #[must_use]
     pub fn tls(self, tls: Tls) -> Self {
-        Self { http: http_client(Dialer::new(Some(tls), CONNECT_WITHIN)), ..self }
+        let env = self.env().clone();
+        self.through(env, Arc::new(Dialer::new(Some(tls), CONNECT_WITHIN)))
+    }
+
+    /// Takes time and tasks from `env`, and connections from `connect`: for example from a `Dialer` with a
+    /// [`Resolver`](crate::Resolver) of your own. This replaces an earlier [`tls`](Self::tls).
+    #[must_use]
+    pub fn through(self, env: Env, connect: Arc<dyn Connect>) -> Self {
+        let exchange = Exchange::new(env, connect, Connections::Shared).with_token(self.token.clone());
+        Self { exchange, targets: Arc::new(Targets::new(self.targets.addresses().to_vec())), ..self }
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
     #[must_use]
     pub fn token(self, token: Token) -> Self {
-        Self { token: Some(token), ..self }
+        Self { exchange: self.exchange.with_token(Some(token.clone())), token: Some(token), ..self }
     }
 
     /// Sets how long each call may take, up to a year. Default: 10 seconds.
@@ -174,19 +143,19 @@ impl<A: Protocol> Client<A> {
         let encoded = postcard::to_stdvec(&command).map_err(|error| WriteError::Refused {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
-        let (body, end) = (Bytes::from(encoded), Instant::now() + self.within);
+        let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
         let reply = self.repeat(body, end).await?;
         values::decode(&reply)
             .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
     }
 
     /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns the reply.
-    async fn repeat(&self, body: Bytes, end: Instant) -> Result<Bytes, WriteError> {
+    async fn repeat(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
         let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
-            match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(write_error) {
+            match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(WriteError::from) {
                 Ok(reply) => return Ok(reply),
                 // Nothing was written. Another session will do, or none if the cluster has none any more.
                 Err(WriteError::SessionOver { reason } | WriteError::NoSessions { reason })
@@ -196,18 +165,18 @@ impl<A: Protocol> Client<A> {
                     session.end();
                     session = self.session(end).await?;
                     path = session.next_write();
-                    attempts.check_time(end.saturating_duration_since(Instant::now()))?;
+                    attempts.check_time(end.since(self.env().now()))?;
                 }
                 Err(error) => {
                     attempts.failed(error, session.is_open())?;
-                    pause_before_write(&attempts, end).await?;
+                    attempts.check_time(self.pause(end).await)?;
                 }
             }
         }
     }
 
     /// A session that no other write uses: one that is open already, or a new one.
-    async fn session(&self, end: Instant) -> Result<Lent<'_>, WriteError> {
+    async fn session(&self, end: Timestamp) -> Result<Lent<'_>, WriteError> {
         let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
             if let Some(lent) = self.sessions.lend() {
@@ -218,20 +187,18 @@ impl<A: Protocol> Client<A> {
                     Ok(id) => return Ok(self.sessions.opened(id)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
                 },
-                Err(Failure::Answered(Refusal { code, .. }))
-                    if matches!(code.as_str(), "no_sessions" | "unknown_route") =>
-                {
+                Err(ErrorBody { code: Code::NoSessions | Code::UnknownRoute, .. }) => {
                     self.sessions.note_none();
                     continue;
                 }
                 // If a session was opened without an answer, it expires.
-                Err(failure) => match write_error(failure) {
+                Err(error) => match WriteError::from(error) {
                     WriteError::NotWritten { reason } | WriteError::OutcomeUnknown { reason } => reason,
                     error => return Err(error),
                 },
             };
             attempts.failed(WriteError::NotWritten { reason }, false)?;
-            pause_before_write(&attempts, end).await?;
+            attempts.check_time(self.pause(end).await)?;
         }
     }
 
@@ -250,7 +217,7 @@ impl<A: Protocol> Client<A> {
         let refused = |reason: String| ReadError::Refused { reason };
         let encoded = postcard::to_stdvec(&query)
             .map_err(|error| refused(format!("the query cannot be encoded: {error}")))?;
-        let (body, end) = (Bytes::from(encoded), Instant::now() + self.within);
+        let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
         let path = match consistency {
             Consistency::Linearizable => "read",
             Consistency::Lease => "read?consistency=lease",
@@ -263,101 +230,94 @@ impl<A: Protocol> Client<A> {
                     return values::decode(&answer)
                         .map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)));
                 }
-                Err(Failure::NotSent(reason) | Failure::Lost(reason)) => reason,
-                Err(Failure::Answered(Refusal { code, message })) => match code.as_str() {
-                    "not_ready" | "stopped" | "overloaded" => message,
-                    _ => return Err(refused(message)),
+                Err(error) => match attempts::next(Sent::Read, error.code.effect()) {
+                    Next::Again | Next::AgainInDoubt | Next::Later | Next::LaterOrStop => error.message,
+                    Next::Stop | Next::StopInDoubt => return Err(refused(error.message)),
                 },
             };
-            if !pause_before_read(end).await {
+            if !attempts::has_time(Sent::Read, self.within, self.pause(end).await) {
                 return Err(ReadError::NotConfirmed { within: self.within, reason });
             }
         }
     }
 
-    /// Asks one node, until `end`. `refused` keeps the last refusal of a node during this call. If the next node does not answer,
-    /// the error repeats it, because it usually names the cause.
+    fn env(&self) -> &Env {
+        self.exchange.env()
+    }
+
+    /// Pauses before the next attempt, and returns the time that is left until `end`.
+    async fn pause(&self, end: Timestamp) -> Duration {
+        self.env().sleep_until(end.min(self.env().now() + PAUSE)).await;
+        end.since(self.env().now())
+    }
+
+    /// Asks one node, until `end`. If no node answers, the error has the code that a node would give to the same effect.
+    ///
+    /// `refused` keeps the last refusal of a node during this call. If the next node does not answer, the error repeats it,
+    /// because it usually names the cause.
     async fn ask(
         &self,
         path: &str,
         body: Bytes,
-        end: Instant,
+        end: Timestamp,
         refused: &mut Option<String>,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes, ErrorBody> {
         let Some(target) = self.targets.current() else {
-            return Err(Failure::NotSent("the client was given no address".to_owned()));
+            return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
         };
-        let left = end.saturating_duration_since(Instant::now());
-        let request = Request::post(format!("http://{target}/node/v1/app/{path}"))
-            .header(CONTENT_TYPE, POSTCARD)
-            .header(WITHIN_HEADER, left.as_millis().to_string())
-            .body(Full::new(body));
-        let mut answer = match request {
-            Ok(mut request) => {
-                if let Some(token) = &self.token {
-                    request.headers_mut().insert(AUTHORIZATION, token.authorization());
+        let left = end.since(self.env().now());
+        let request = Request::new(Method::POST, format!("{APP_PATH}{path}"))
+            .header("content-type", HeaderValue::from_static(POSTCARD))
+            .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
+            .body(body);
+        let (effect, what) = match self.exchange.ask(&target, request, left).await {
+            Ok(answer) => {
+                let leader = answer.headers.get(LEADER_HEADER).and_then(|leader| leader.to_str().ok());
+                if let Some(leader) = leader {
+                    self.targets.leads(leader, self.env().now());
                 }
-                let exchange = timeout_at(end, self.exchange(&target, request)).await;
-                exchange.unwrap_or_else(|_| {
-                    let within = HumanTime(self.within);
-                    Err(Failure::Lost(format!("{target} gave no answer within {within}")))
-                })
+                if answer.status.is_success() {
+                    return Ok(answer.body);
+                }
+                if let Some(error) = refusal(&target, &answer) {
+                    self.targets.failed(&target);
+                    *refused = Some(format!("{target} answered: {}", error.message));
+                    return Err(error);
+                }
+                // A proxy may say this after the node has carried out the request.
+                let what = format!(
+                    "answered {}, which is not a node's answer: does a node of this program run there?",
+                    answer.status
+                );
+                (Effect::Unknown, what)
             }
-            Err(error) => Err(Failure::NotSent(format!("{target} is not an address: {error}"))),
+            // The caller knows the time of the whole call, not that of its last attempt.
+            Err(NoAnswer::Silent(_)) => {
+                (Effect::Unknown, format!("gave no answer within {}", HumanTime(self.within)))
+            }
+            Err(error) => (error.effect(), error.to_string()),
         };
-        if let Err(failure) = &answer {
-            self.targets.give_up(&target, !matches!(failure, Failure::NotSent(_)), Instant::now());
-        }
-        match (&mut answer, &*refused) {
-            (Err(Failure::Answered(refusal)), _) => {
-                *refused = Some(format!("{target} answered: {}", refusal.message))
-            }
-            (Err(Failure::NotSent(reason) | Failure::Lost(reason)), Some(earlier)) => {
-                *reason = format!("{reason}; earlier, {earlier}")
-            }
-            _ => {}
-        }
-        answer
-    }
-
-    async fn exchange(&self, target: &str, request: Request<Full<Bytes>>) -> Result<Bytes, Failure> {
-        let answer = self.http.request(request).await.map_err(|error| {
-            let cause = innermost(&error);
-            match error.is_connect() {
-                true => Failure::NotSent(format!("{target} cannot be reached: {cause}")),
-                false => Failure::Lost(format!("{target} gave no answer: {cause}")),
-            }
-        })?;
-        if answer.headers().contains_key(REQUIRES_TLS_HEADER) {
-            let reason = format!("{target} accepts only TLS connections: give the client certificates");
-            return Err(Failure::Answered(Refusal { code: "unauthorized".to_owned(), message: reason }));
-        }
-        if let Some(leader) = answer.headers().get(LEADER_HEADER).and_then(|leader| leader.to_str().ok()) {
-            self.targets.learn(leader, Instant::now());
-        }
-        let status = answer.status();
-        let body = read_whole(answer).await;
-        let body =
-            body.map_err(|cause| Failure::Lost(format!("{target} gave an incomplete answer: {cause}")))?;
-        if status.is_success() {
-            return Ok(body);
-        }
-        Err(match Refusal::of(&body) {
-            Some(refusal) if refusal.code == "unknown_route" => {
-                let message =
-                    format!("{target} serves no clients: call serve_clients() when the node is built");
-                Failure::Answered(Refusal { message, ..refusal })
-            }
-            Some(refusal) => Failure::Answered(refusal),
-            // A proxy may say this after the node has carried out the request.
-            None => Failure::Lost(format!(
-                "{target} answered {status}, which is not a node's answer: does a node of this program run there?"
-            )),
-        })
+        let code = if effect == Effect::NotTaken {
+            self.targets.avoid(&target, self.env().now());
+            Code::NotProposed
+        } else {
+            self.targets.failed(&target);
+            Code::OutcomeUnknown
+        };
+        let earlier = refused.as_ref().map(|earlier| format!("; earlier, {earlier}")).unwrap_or_default();
+        Err(ErrorBody::new(code, format!("{target} {what}{earlier}")))
     }
 }
 
-async fn read_whole(answer: Response<hyper::body::Incoming>) -> Result<Bytes, String> {
-    let body = Limited::new(answer.into_body(), MAX_REPLY_BYTES).collect().await;
-    Ok(body.map_err(|error| error.to_string())?.to_bytes())
+/// The error in an answer of the node at `target`. `None` if no node has sent it.
+fn refusal(target: &str, answer: &Answer) -> Option<ErrorBody> {
+    if answer.requires_tls() {
+        let message = format!("{target} accepts only TLS connections: give the client certificates");
+        return Some(ErrorBody::new(Code::Unauthorized, message));
+    }
+    let mut error = ErrorBody::of(&answer.body)?;
+    if error.code == Code::UnknownRoute {
+        error.message = format!("{target} serves no clients: call serve_clients() when the node is built");
+    }
+    Some(error)
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use openraft_adapters::Fatal;
 
+use crate::api::{Code, Effect, ErrorBody};
+
 /// Why a write has no reply. Only after [`OutcomeUnknown`](WriteError::OutcomeUnknown) may it still take effect, and
 /// only after [`ReplyDropped`](WriteError::ReplyDropped) has it certainly taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +64,36 @@ pub enum WriteError {
 }
 
 impl WriteError {
+    /// The code with which a node answers this error. Its [`effect`](Code::effect) says whether the write may have taken
+    /// effect, also for errors that later releases add.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::NotWritten { .. } => Code::NotProposed,
+            Self::Overloaded { .. } => Code::Overloaded,
+            Self::Refused { .. } => Code::Refused,
+            Self::OutcomeUnknown { .. } => Code::OutcomeUnknown,
+            Self::SessionOver { .. } => Code::SessionOver,
+            Self::ReplyDropped => Code::ReplyDropped,
+            Self::NoSessions { .. } => Code::NoSessions,
+            Self::NoMember { .. } => Code::NotReady,
+            Self::Stopped(_) => Code::Stopped,
+        }
+    }
+
+    /// Why the write has failed, without the words that its [`code`](Self::code) stands for.
+    pub fn into_reason(self) -> String {
+        match self {
+            Self::NotWritten { reason }
+            | Self::Overloaded { reason }
+            | Self::Refused { reason }
+            | Self::OutcomeUnknown { reason }
+            | Self::SessionOver { reason }
+            | Self::NoSessions { reason }
+            | Self::NoMember { reason } => reason,
+            Self::ReplyDropped | Self::Stopped(_) => self.to_string(),
+        }
+    }
+
     /// The error for a write that was tried before, if the outcome of that attempt is unknown because of `earlier`. That this
     /// attempt had no effect says nothing about the earlier one.
     #[doc(hidden)]
@@ -70,18 +102,25 @@ impl WriteError {
         match (earlier, self) {
             (None, error) | (_, error @ (Self::ReplyDropped | Self::OutcomeUnknown { .. })) => error,
             (Some(earlier), error) => {
-                let then = match error {
-                    Self::NotWritten { reason }
-                    | Self::Overloaded { reason }
-                    | Self::Refused { reason }
-                    | Self::SessionOver { reason }
-                    | Self::NoSessions { reason }
-                    | Self::NoMember { reason } => reason,
-                    error => error.to_string(),
-                };
+                let then = error.into_reason();
                 let reason = if then == earlier { earlier } else { format!("{earlier}; and then: {then}") };
                 Self::OutcomeUnknown { reason }
             }
+        }
+    }
+}
+
+/// What the error of another node means for a write.
+impl From<ErrorBody> for WriteError {
+    fn from(ErrorBody { code, message: reason, .. }: ErrorBody) -> Self {
+        match (code, code.effect()) {
+            (Code::SessionOver, _) => Self::SessionOver { reason },
+            (Code::NoSessions, _) => Self::NoSessions { reason },
+            (_, Effect::NotTaken) => Self::NotWritten { reason },
+            (_, Effect::Overloaded) => Self::Overloaded { reason },
+            (_, Effect::Refused) => Self::Refused { reason },
+            (_, Effect::Unknown) => Self::OutcomeUnknown { reason },
+            (_, Effect::Done) => Self::ReplyDropped,
         }
     }
 }

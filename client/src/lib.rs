@@ -37,19 +37,21 @@
 //! # Layout
 //!
 //! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be for a query.
-//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, and `attempts` decides what may be
-//!   sent again.
+//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts` decides what may be
+//!   sent again, and `targets` to which node.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
-//! - `http` has the connections, and `values` how commands and replies are encoded. Nodes use both as well.
+//! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how commands and replies are
+//!   encoded. Nodes and the operator's commands use these as well.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// Sockets and the system's clock: this crate is not simulated.
+// A program that is no node has no `Env`: for it, this crate makes one from tokio's clock and tasks.
 
+pub mod api;
 mod app;
 mod attempts;
 mod client;
 mod error;
-mod http;
+pub mod exchange;
 mod sessions;
 mod targets;
 mod token;
@@ -62,11 +64,10 @@ pub use openraft_engine::LogId;
 pub use openraft_network_http::{Dns, Resolver, Tls, TlsError, TlsFiles, TlsMode};
 pub use token::{Token, TokenError};
 
-/// What `openraft-node` needs besides. It may change with every release.
+/// What `openraft-node` and `openraft-ctl` need besides. It may change with every release.
 #[doc(hidden)]
 pub mod shared {
-    pub use crate::client::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
-    pub use crate::http::{HttpClient, MAX_REPLY_BYTES, http_client};
+    pub use crate::targets::Targets;
     pub mod attempts {
         pub use crate::attempts::*;
     }

@@ -1,31 +1,36 @@
-//! `Targets`: which node the client asks next.
+//! `Targets`: which node a client asks next. It is the leader if one is known, otherwise one address after the other.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use openraft_engine::Timestamp;
 
-/// For how long the client avoids a leader in its list that it could not reach. Other nodes forward to the leader meanwhile.
+/// For how long a client avoids a leader in its list that it could not reach. Other nodes forward to the leader meanwhile.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
 
-pub(crate) struct Targets {
-    /// The addresses that the client was given.
-    pub(crate) addresses: Vec<String>,
+/// The addresses that a client was given, and the leader if a node has named it. All requests of the client share this.
+#[derive(Debug)]
+pub struct Targets {
+    addresses: Vec<String>,
     learned: Mutex<Learned>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Learned {
-    /// How often a node was given up for the next one of the list.
-    turns: usize,
+    /// A position in the addresses.
+    next: usize,
+    /// The leader that was named last. It is removed when that node fails.
     leader: Option<String>,
+    /// The last leader that failed.
+    doubted: Option<String>,
     /// Leaders that this process could not reach, and when it tried last.
-    unreachable: BTreeMap<String, Instant>,
+    avoided: BTreeMap<String, Timestamp>,
 }
 
 impl Targets {
-    pub(crate) fn new(addresses: Vec<String>) -> Self {
+    /// No leader is known at first.
+    pub fn new(addresses: Vec<String>) -> Self {
         Self { addresses, learned: Mutex::default() }
     }
 
@@ -33,33 +38,61 @@ impl Targets {
         self.learned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The leader, as far as it is known, or the next node of the list.
-    pub(crate) fn current(&self) -> Option<String> {
-        let learned = self.learned();
-        let listed = self.addresses.get(learned.turns % self.addresses.len().max(1));
-        learned.leader.as_ref().or(listed).cloned()
+    /// The addresses as given.
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
     }
 
-    /// A node has named the leader. An unreachable one that is not in the list is avoided for ever, because the nodes may use
-    /// addresses among themselves that clients cannot reach.
-    pub(crate) fn learn(&self, leader: &str, now: Instant) {
+    /// The node to ask now. `None` if there is no address.
+    pub fn current(&self) -> Option<String> {
+        let learned = self.learned();
+        learned.leader.as_ref().or(self.addresses.get(learned.next)).cloned()
+    }
+
+    /// Whether a leader is known.
+    pub fn knows_leader(&self) -> bool {
+        self.learned().leader.is_some()
+    }
+
+    /// The last leader that failed.
+    pub fn doubted(&self) -> Option<String> {
+        self.learned().doubted.clone()
+    }
+
+    /// Notes that a node has named `leader`, unless that one is [avoided](Self::avoid).
+    pub fn leads(&self, leader: &str, now: Timestamp) {
         let mut learned = self.learned();
-        let may_be_back = |tried: &Instant| {
+        let may_be_back = |tried: &Timestamp| {
             now >= *tried + AVOIDED_FOR && self.addresses.iter().any(|listed| listed == leader)
         };
-        if learned.unreachable.get(leader).is_none_or(may_be_back) {
+        if learned.avoided.get(leader).is_none_or(may_be_back) {
             learned.leader = Some(leader.to_owned());
         }
     }
 
-    /// The next attempt goes to another node.
-    pub(crate) fn give_up(&self, target: &str, reachable: bool, now: Instant) {
+    /// Notes that `target` has failed. The next address is asked from now on, unless another request has noted this already.
+    pub fn failed(&self, target: &str) {
         let mut learned = self.learned();
-        if learned.leader.take_if(|leader| leader == target).is_none() {
-            learned.turns = learned.turns.wrapping_add(1);
-        } else if !reachable {
-            learned.unreachable.insert(target.to_owned(), now);
+        match &learned.leader {
+            Some(leader) if leader == target => learned.doubted = learned.leader.take(),
+            Some(_) => return,
+            None => {}
         }
+        if self.addresses.get(learned.next).is_some_and(|next| next == target) {
+            learned.next = (learned.next + 1) % self.addresses.len();
+        }
+    }
+
+    /// Like [`failed`](Self::failed), for a node that cannot be reached and a client whose requests other nodes forward. If it
+    /// is the leader, it is avoided for a while. One that is not in the list is avoided for ever, because the nodes may use
+    /// addresses among themselves that clients cannot reach.
+    pub fn avoid(&self, target: &str, now: Timestamp) {
+        let mut learned = self.learned();
+        if learned.leader.as_deref() == Some(target) {
+            learned.avoided.insert(target.to_owned(), now);
+        }
+        drop(learned);
+        self.failed(target);
     }
 }
 
@@ -67,16 +100,59 @@ impl Targets {
 mod tests {
     use super::*;
 
+    const NOW: Timestamp = Timestamp::ZERO;
+
+    fn targets() -> Targets {
+        Targets::new(vec!["a".into(), "b".into(), "c".into()])
+    }
+
+    #[test]
+    fn addresses_are_asked_in_turn_until_a_leader_is_known() {
+        let targets = targets();
+        assert_eq!(targets.current().unwrap(), "a");
+        targets.failed("a");
+        assert_eq!(targets.current().unwrap(), "b");
+        targets.leads("c", NOW);
+        assert_eq!(targets.current().unwrap(), "c");
+        targets.failed("c");
+        assert_eq!(targets.current().unwrap(), "b");
+    }
+
+    #[test]
+    fn two_requests_that_fail_on_one_node_skip_only_that_node() {
+        let targets = targets();
+        targets.failed("a");
+        targets.failed("a");
+        assert_eq!(targets.current().unwrap(), "b");
+    }
+
+    #[test]
+    fn a_late_failure_of_an_old_leader_does_not_forget_the_new_one() {
+        let targets = targets();
+        targets.leads("b", NOW);
+        targets.leads("c", NOW);
+        targets.failed("b");
+        assert_eq!(targets.current().unwrap(), "c");
+    }
+
+    #[test]
+    fn a_leader_that_is_also_the_next_address_is_not_asked_again_at_once() {
+        let targets = targets();
+        targets.leads("a", NOW);
+        targets.failed("a");
+        assert_eq!(targets.current().unwrap(), "b");
+    }
+
     #[test]
     fn a_leader_that_was_unreachable_is_asked_again_later_if_it_is_in_the_list() {
-        for (leader, asked_later) in [("b:1", "b:1"), ("internal:1", "a:1")] {
-            let (targets, now) = (Targets::new(vec!["a:1".to_owned(), "b:1".to_owned()]), Instant::now());
-            targets.learn(leader, now);
+        for (leader, asked_later) in [("b", "b"), ("internal", "a")] {
+            let targets = targets();
+            targets.leads(leader, NOW);
             assert_eq!(targets.current().unwrap(), leader);
-            targets.give_up(leader, false, now);
-            targets.learn(leader, now + AVOIDED_FOR / 2);
-            assert_eq!(targets.current().unwrap(), "a:1");
-            targets.learn(leader, now + AVOIDED_FOR);
+            targets.avoid(leader, NOW);
+            targets.leads(leader, NOW + AVOIDED_FOR / 2);
+            assert_eq!(targets.current().unwrap(), "a");
+            targets.leads(leader, NOW + AVOIDED_FOR);
             assert_eq!(targets.current().unwrap(), asked_later);
         }
     }

@@ -1,20 +1,21 @@
 //! The client finds the leader among the endpoints, and repeats requests if this is safe. Its errors say whether a request had no
 //! effect, or its outcome is unknown.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::Method;
+use openraft_client::shared::Targets;
+use openraft_client::shared::attempts::{Sent, has_time};
 use openraft_node::HumanTime;
-use openraft_node::attempts::time_for_a_retry;
+use openraft_node::adapters::engine::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::access::Access;
 use crate::exit::Failure;
 use crate::http::{Answer, Call, Http, HttpError};
-use crate::targets::Targets;
 pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
 use crate::wire::{ErrorBody, ErrorCode, NO_FORWARD_HEADER, STATUS_PATH};
@@ -48,7 +49,7 @@ pub enum CallError {
     },
     /// The write may have taken effect, may take effect later, or never.
     #[error(
-        "outcome unknown: {reason}; read the key to see, or repeat the write if doing it twice does no harm"
+        "outcome unknown: {reason}; check whether it has taken effect, or repeat it if doing it twice does no harm"
     )]
     OutcomeUnknown {
         /// What happened.
@@ -89,7 +90,7 @@ pub struct Client {
     http: Http,
     targets: Targets,
     /// When the last search for the leader began. The request that searches has the lock, and others wait for its result.
-    looking: tokio::sync::Mutex<Option<Instant>>,
+    looking: tokio::sync::Mutex<Option<Timestamp>>,
     timeout: Duration,
     /// Whether the client waits for an overloaded leader without a limit.
     patient: bool,
@@ -132,7 +133,11 @@ impl Answered {
 
 impl Client {
     /// Creates a client for the nodes at `endpoints`, at least one. `timeout` is the time limit of every request.
+    ///
+    /// # Panics
+    /// If there are no endpoints.
     pub fn new(endpoints: Vec<String>, timeout: Duration) -> Self {
+        assert!(!endpoints.is_empty(), "a client needs at least one endpoint");
         Self {
             http: Http::new(Access::default()),
             targets: Targets::new(endpoints),
@@ -144,7 +149,7 @@ impl Client {
 
     /// Adds a certificate and a token, if there are any.
     pub fn with_access(self, access: Access) -> Self {
-        Self { http: Http::new(access), ..self }
+        Self { http: Http::new(access), looking: tokio::sync::Mutex::default(), ..self }
     }
 
     /// A client like this one, of other endpoints. `None` if there are none.
@@ -171,7 +176,9 @@ impl Client {
 
     async fn call_at(&self, whom: Whom, call: &Call, repeat: Repeat) -> Result<Answered, CallError> {
         let call = call.clone().header(NO_FORWARD_HEADER, "1");
-        let mut end = Instant::now() + self.timeout;
+        let env = self.http.env();
+        let is_read = call.method == Method::GET && repeat == Repeat::Freely;
+        let mut end = env.now() + self.timeout;
         let mut waited = false;
         let mut pause = FIRST_PAUSE;
         let mut attempts = 0;
@@ -184,21 +191,23 @@ impl Client {
             let target = match whom {
                 Whom::Leader => {
                     // If the leader is not found in time, the request goes to an endpoint.
-                    let _ = tokio::time::timeout_at(end.into(), self.look_for_leader()).await;
-                    self.targets.current()
+                    let _ = env.timeout(end.since(env.now()), self.look_for_leader()).await;
+                    self.targets.current().expect("there is an endpoint")
                 }
                 Whom::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
             };
-            let left = end.saturating_duration_since(Instant::now());
-            // So far, the write has certainly had no effect. A retry that times out would make its outcome unknown.
-            let retries_write = attempts > 0 && unknown.is_none() && call.method != Method::GET;
-            if left.is_zero() || (retries_write && left < time_for_a_retry(self.timeout)) {
+            let left = end.since(env.now());
+            let sent = match is_read {
+                true => Sent::Read,
+                false => Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some()),
+            };
+            if left.is_zero() || (attempts > 0 && !has_time(sent, self.timeout, left)) {
                 return Err(self.out_of_time(unknown, last));
             }
             let result = self.http.call(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;
             attempts += 1;
             let answered = result.is_ok();
-            last = match verdict::judge(result, repeat, unknown.as_deref()) {
+            last = match verdict::judge_sent(result, sent, unknown.as_deref()) {
                 Verdict::Done(answer) => return Ok(Answered { answer, attempts, waited }),
                 Verdict::Stop(error) => {
                     // The node may hang: the next request must not wait for it, too.
@@ -211,13 +220,13 @@ impl Client {
                     waited = true;
                     pause = pause.max(LATER_PAUSE);
                     if self.patient {
-                        end = Instant::now() + self.timeout;
+                        end = env.now() + self.timeout;
                     }
                     reason
                 }
                 Verdict::Ask { leader, reason } if whom == Whom::Leader => {
                     tracing::debug!(%target, %leader, %reason, "following a redirect");
-                    self.targets.leads(&leader);
+                    self.targets.leads(&leader, env.now());
                     // The client goes to the first leader that is named at once. Later it pauses, because two nodes might
                     // name each other.
                     if attempts == 1 {
@@ -235,7 +244,7 @@ impl Client {
                     tracing::debug!(%target, %reason, "asking another node");
                     self.targets.failed(&target);
                     // An earlier answer of a node says more than that the last attempt had too little time.
-                    let cut_short = attempts > 1 && left < ATTEMPT_TIMEOUT && call.method == Method::GET;
+                    let cut_short = attempts > 1 && left < ATTEMPT_TIMEOUT && is_read;
                     let reason = match &refused {
                         _ if maybe_done && cut_short && !answered => last,
                         Some(earlier) if !answered => format!("{reason}; earlier, {earlier}"),
@@ -250,10 +259,10 @@ impl Client {
             if answered {
                 refused = Some(format!("{target} answered: {last}"));
             }
-            if Instant::now() + pause >= end {
+            if env.now() + pause >= end {
                 return Err(self.out_of_time(unknown, last));
             }
-            tokio::time::sleep(pause).await;
+            env.sleep(pause).await;
             pause = longer_pause(pause);
         }
     }
@@ -270,13 +279,14 @@ impl Client {
     /// failed may still name itself, because it is cut off from the other nodes. It is believed only if no other node names a
     /// leader.
     async fn look_for_leader(&self) {
-        let arrived = Instant::now();
+        let env = self.http.env();
+        let arrived = env.now();
         let mut last_began = self.looking.lock().await;
         // If many requests wait for a leader, one of them searches for all.
         if self.targets.knows_leader() || last_began.is_some_and(|began| began >= arrived) {
             return;
         }
-        *last_began = Some(Instant::now());
+        *last_began = Some(env.now());
         let call = Call::new(Method::GET, STATUS_PATH);
         let mut answers: FuturesUnordered<_> = self
             .endpoints()
@@ -295,7 +305,7 @@ impl Client {
             }
         }
         if let Some(leader) = found {
-            self.targets.leads(&leader);
+            self.targets.leads(&leader, env.now());
         }
     }
 
@@ -306,7 +316,7 @@ impl Client {
 
     /// The endpoints as given.
     pub fn endpoints(&self) -> &[String] {
-        self.targets.endpoints()
+        self.targets.addresses()
     }
 
     /// The connections.
@@ -394,10 +404,10 @@ mod tests {
             (node(&node_1_names(1, "old:1"), 0).await, node(&node_1_names(2, "new:1"), 0).await);
         for (endpoints, leader) in [(vec![deposed.clone(), follower], "new:1"), (vec![deposed], "old:1")] {
             let client = Client::new(endpoints, Duration::from_secs(60));
-            client.targets.leads("old:1");
+            client.targets.leads("old:1", Timestamp::ZERO);
             client.targets.failed("old:1");
             client.look_for_leader().await;
-            assert_eq!(client.targets.current(), leader);
+            assert_eq!(client.targets.current().unwrap(), leader);
         }
     }
 

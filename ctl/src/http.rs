@@ -1,16 +1,15 @@
 //! A small HTTP client. Its errors say whether the request was certainly not sent, or may have arrived.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
-use openraft_node::network_http::{Dialer, innermost};
-use openraft_node::{HumanTime, Token};
+use openraft_client::exchange::{self, Connections, Exchange, NoAnswer, Request, env_of_caller};
+use openraft_node::HumanTime;
+use openraft_node::adapters::Env;
+use openraft_node::network_http::Dialer;
 
 use crate::access::Access;
 
@@ -23,8 +22,7 @@ const MAX_ANSWER_BYTES: usize = 7 << 20;
 /// Connections to nodes, kept open between requests. A clone shares them.
 #[derive(Clone)]
 pub struct Http {
-    client: Client<Dialer, Full<Bytes>>,
-    token: Option<Token>,
+    exchange: Exchange,
 }
 
 /// A request to be sent, perhaps more than once.
@@ -56,6 +54,14 @@ impl Call {
     pub fn body(mut self, body: Bytes) -> Self {
         self.body = body;
         self
+    }
+
+    fn request(&self) -> Request {
+        let request = Request::new(self.method.clone(), &self.path).body(self.body.clone());
+        let with = |request: Request, &(name, value): &(&'static str, &'static str)| {
+            request.header(name, HeaderValue::from_static(value))
+        };
+        self.headers.iter().fold(request, with)
     }
 }
 
@@ -91,48 +97,43 @@ pub enum HttpError {
     },
 }
 
+impl HttpError {
+    fn of(target: &str, error: NoAnswer) -> Self {
+        let target = target.to_owned();
+        match error {
+            NoAnswer::NotSent(cause) => Self::NotSent { target, cause },
+            NoAnswer::Broken(cause) => Self::NoAnswer { target, cause },
+            NoAnswer::Silent(within) => {
+                Self::NoAnswer { target, cause: format!("nothing came within {}", HumanTime(within)) }
+            }
+            error => Self::NoAnswer { target, cause: error.to_string() },
+        }
+    }
+}
+
 impl Http {
     /// A client without connections yet.
     pub fn new(Access { tls, token }: Access) -> Self {
-        Self { client: Client::builder(TokioExecutor::new()).build(Dialer::new(tls, CONNECT_TIMEOUT)), token }
+        let dialer = Arc::new(Dialer::new(tls, CONNECT_TIMEOUT));
+        let exchange = Exchange::new(env_of_caller(), dialer, Connections::Reused);
+        Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES) }
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        self.exchange.env()
     }
 
     /// Sends `call` to `target` (`host:port`) and reads the whole answer, all within `within`.
     pub async fn call(&self, target: &str, call: &Call, within: Duration) -> Result<Answer, HttpError> {
-        let no_answer = |cause: String| HttpError::NoAnswer { target: target.to_owned(), cause };
-        let exchange = async {
-            let (head, body) = self.open(target, call).await?.into_parts();
-            let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
-            let body = body.map_err(|e| no_answer(e.to_string()))?.to_bytes();
-            Ok(Answer { status: head.status, headers: head.headers, body })
-        };
-        match tokio::time::timeout(within, exchange).await {
-            Ok(result) => result,
-            Err(_) => Err(no_answer(format!("nothing came within {}", HumanTime(within)))),
+        match self.exchange.ask(target, call.request(), within).await {
+            Ok(exchange::Answer { status, headers, body, .. }) => Ok(Answer { status, headers, body }),
+            Err(error) => Err(HttpError::of(target, error)),
         }
     }
 
     /// Sends `call` to `target`, and returns the answer before its body was read.
     pub async fn open(&self, target: &str, call: &Call) -> Result<Response<Incoming>, HttpError> {
-        let mut request = Request::builder()
-            .method(call.method.clone())
-            .uri(format!("http://{target}{}", call.path))
-            .body(Full::new(call.body.clone()))
-            .map_err(|e| HttpError::NotSent { target: target.to_owned(), cause: e.to_string() })?;
-        for (name, value) in &call.headers {
-            request.headers_mut().insert(*name, http::HeaderValue::from_static(value));
-        }
-        if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.authorization());
-        }
-        self.client.request(request).await.map_err(|e| {
-            let (target, cause) = (target.to_owned(), innermost(&e));
-            if e.is_connect() {
-                HttpError::NotSent { target, cause }
-            } else {
-                HttpError::NoAnswer { target, cause }
-            }
-        })
+        self.exchange.open(target, call.request()).await.map_err(|error| HttpError::of(target, error))
     }
 }
 

@@ -45,7 +45,7 @@
 //!   leadership, snapshots, the version. [`backup`]: a backup and its restoring; [`download`] copies it.
 //! - [`doctor`], [`recover`], [`go_back`]: for directories of nodes that do not run.
 //! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
-//! - [`client`]: finds the leader, and repeats what may be repeated. `verdict` decides what may; `targets` whom to ask next.
+//! - [`client`]: finds the leader, and repeats what may be repeated. [`verdict`] says what an answer means for that.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`output`], [`progress`], [`spoken`], [`exit`]: how results, progress and errors are printed, and how the program ends.
 
@@ -77,7 +77,6 @@ pub mod serve;
 pub mod spoken;
 pub mod status;
 pub mod table;
-mod targets;
 pub mod verdict;
 pub mod wire;
 

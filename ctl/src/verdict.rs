@@ -1,7 +1,8 @@
-//! Decides after each attempt whether the request may be sent again, and to which node. This is a pure function, so that all cases
-//! can be tested.
+//! What the result of an attempt means for a request: whether it is sent again, and to which node. The rule is that of all
+//! clients, in `openraft-client`; this adds the codes of applications, and the words.
 
-use openraft_node::attempts::Refusal;
+use openraft_client::api::{self, Code, Effect};
+use openraft_client::shared::attempts::{self, Next, Sent};
 
 use crate::client::CallError;
 use crate::http::{Answer, HttpError};
@@ -50,77 +51,60 @@ pub enum Verdict {
 /// Decides what to do after an attempt. `unknown` says why the outcome of an earlier attempt is unknown, if there was one. Nodes
 /// never answer with a redirect of HTTP, but with `not_leader`.
 pub fn judge(result: Result<Answer, HttpError>, repeat: Repeat, unknown: Option<&str>) -> Verdict {
-    let answer = match result {
+    judge_sent(result, Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some()), unknown)
+}
+
+/// Like [`judge`], for a caller that can tell reads from writes.
+pub(crate) fn judge_sent(result: Result<Answer, HttpError>, sent: Sent, unknown: Option<&str>) -> Verdict {
+    let (effect, body) = match result {
         Ok(answer) if answer.status.is_success() => return Verdict::Done(answer),
-        Ok(answer) => answer,
-        Err(error @ HttpError::NotSent { .. }) => {
-            return Verdict::Next { reason: error.to_string(), maybe_done: false };
-        }
-        Err(error @ HttpError::NoAnswer { .. }) => return maybe_done(error.to_string(), repeat),
+        Ok(answer) => error_in(&answer),
+        Err(error @ HttpError::NotSent { .. }) => (Effect::NotTaken, without_code(error.to_string())),
+        Err(error @ HttpError::NoAnswer { .. }) => (Effect::Unknown, without_code(error.to_string())),
     };
-    let body: ErrorBody = match serde_json::from_slice(&answer.body) {
-        Ok(body) => body,
-        // This is no answer of a node. Perhaps a proxy gave it after it had sent the request to a node.
-        Err(_) => return maybe_done(format!("the answer is {} without our JSON", answer.status), repeat),
+    // Only reads are answered so.
+    let sent = if body.code == ErrorCode::NotFound { Sent::Read } else { sent };
+    match attempts::next(sent, effect) {
+        Next::Again | Next::AgainInDoubt => match body.leader {
+            Some(leader) if body.code == ErrorCode::NotLeader => {
+                Verdict::Ask { leader, reason: body.message }
+            }
+            _ => Verdict::Next { reason: body.message, maybe_done: effect == Effect::Unknown },
+        },
+        Next::Later | Next::LaterOrStop => Verdict::Later { reason: body.message },
+        Next::Stop => Verdict::Stop(CallError::Refused(body)),
+        Next::StopInDoubt => {
+            let earlier = unknown.filter(|_| effect == Effect::Refused);
+            Verdict::Stop(CallError::OutcomeUnknown { reason: why_unknown(body, earlier) })
+        }
+    }
+}
+
+/// The error in an answer, and what has become of the request. If no node has sent the answer, a proxy may have done so after
+/// it had passed the request on.
+fn error_in(answer: &Answer) -> (Effect, ErrorBody) {
+    let Ok(body) = serde_json::from_slice::<ErrorBody>(&answer.body) else {
+        return (Effect::Unknown, without_code(format!("the answer is {} without our JSON", answer.status)));
     };
-    match body.code {
-        ErrorCode::NotLeader => match body.leader {
-            Some(leader) => Verdict::Ask { leader, reason: body.message },
-            None => Verdict::Next { reason: body.message, maybe_done: false },
-        },
-        ErrorCode::Overloaded => Verdict::Later { reason: body.message },
-        ErrorCode::NotProposed | ErrorCode::Stopped | ErrorCode::NotReady | ErrorCode::ReadTimedOut => {
-            Verdict::Next { reason: body.message, maybe_done: false }
+    let code = body.code.general().or_else(|| Some(api::ErrorBody::of(&answer.body)?.code));
+    (code.map_or(Effect::Unknown, Code::effect), body)
+}
+
+fn without_code(message: String) -> ErrorBody {
+    ErrorBody { code: ErrorCode::Other, message, leader: None, version: None }
+}
+
+/// `earlier` is set if this attempt was refused after one whose outcome is unknown.
+fn why_unknown(ErrorBody { code, message, .. }: ErrorBody, earlier: Option<&str>) -> String {
+    match earlier {
+        None => message,
+        Some(earlier) if code == ErrorCode::VersionMismatch => format!(
+            "an attempt may have taken effect ({earlier}), and then the version was found changed, by that attempt or by \
+             another write ({message})"
+        ),
+        Some(earlier) => {
+            format!("an attempt may have taken effect ({earlier}); the next one was refused ({message})")
         }
-        ErrorCode::OutcomeUnknown => maybe_done(body.message, repeat),
-        ErrorCode::VersionMismatch => Verdict::Stop(mismatch(body, unknown)),
-        ErrorCode::PreconditionFailed | ErrorCode::ChangeRefused | ErrorCode::TransferFailed => {
-            Verdict::Stop(refused_by_the_state(body, unknown))
-        }
-        ErrorCode::NotFound
-        | ErrorCode::UnknownRoute
-        | ErrorCode::MethodNotAllowed
-        | ErrorCode::BadKey
-        | ErrorCode::ValueTooLarge
-        | ErrorCode::BadQuery
-        | ErrorCode::BadBody => Verdict::Stop(CallError::Refused(body)),
-        // A code that no node has may be a proxy's.
-        ErrorCode::Other if Refusal::of(&answer.body).is_some() => Verdict::Stop(CallError::Refused(body)),
-        ErrorCode::Other => maybe_done(body.message, repeat),
-    }
-}
-
-fn maybe_done(reason: String, repeat: Repeat) -> Verdict {
-    match repeat {
-        Repeat::Freely | Repeat::WhileVersionStands => Verdict::Next { reason, maybe_done: true },
-        Repeat::OnlyIfNotDone => Verdict::Stop(CallError::OutcomeUnknown { reason }),
-    }
-}
-
-/// The request does not fit the present state. An earlier attempt of unknown outcome may be what has changed that state.
-fn refused_by_the_state(body: ErrorBody, unknown: Option<&str>) -> CallError {
-    match unknown {
-        None => CallError::Refused(body),
-        Some(earlier) => CallError::OutcomeUnknown {
-            reason: format!(
-                "an attempt may have taken effect ({earlier}); the next one was refused ({})",
-                body.message
-            ),
-        },
-    }
-}
-
-/// The key has another version than the request states. If the outcome of no attempt is unknown, nothing was changed.
-fn mismatch(body: ErrorBody, unknown: Option<&str>) -> CallError {
-    match unknown {
-        None => CallError::Refused(body),
-        Some(earlier) => CallError::OutcomeUnknown {
-            reason: format!(
-                "an attempt may have taken effect ({earlier}), and then the key was found changed, by that attempt or \
-                 by another write ({})",
-                body.message
-            ),
-        },
     }
 }
 
@@ -188,8 +172,15 @@ mod tests {
     }
 
     #[test]
+    fn a_read_finds_no_value_also_after_an_attempt_without_an_answer() {
+        assert_eq!(letter(&judge(error("not_found", 404, None), Repeat::Freely, Some("it went away"))), 'S');
+    }
+
+    #[test]
     fn a_change_is_refused_only_while_no_earlier_attempt_is_in_doubt() {
-        for code in ["change_refused", "transfer_failed", "precondition_failed"] {
+        for code in
+            ["change_refused", "transfer_failed", "precondition_failed", "unauthorized", "unknown_route"]
+        {
             let judged = |unknown| letter(&judge(error(code, 409, None), Repeat::Freely, unknown));
             assert_eq!((judged(None), judged(Some("the node went away"))), ('S', 'U'), "{code}");
         }

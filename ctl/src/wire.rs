@@ -1,34 +1,34 @@
 //! The paths of requests to nodes, and the errors in their answers.
 
 use http::StatusCode;
+use openraft_client::api;
+use openraft_client::api::Code;
+pub(crate) use openraft_client::api::GROUPS_HEALTH_PATH;
 use serde::{Deserialize, Serialize};
 
-/// A node that does not lead passes a request on to the leader. If the request has this header, it answers `not_leader` instead.
-/// Nodes set the header when they pass a request on, so that it is passed on only once. This client always sets it, because it
-/// finds the leader itself.
+/// A node that does not lead passes a request on to the leader. An application may answer `not_leader` instead if the request
+/// has this header. This client always sets it, because it finds the leader itself.
 pub const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 /// The status of a node.
-pub const STATUS_PATH: &str = "/node/v1/status";
+pub const STATUS_PATH: &str = api::STATUS_PATH;
 /// The groups of a node.
-pub const GROUPS_PATH: &str = "/node/v1/groups";
-/// The state of the groups of all members.
-pub(crate) const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
+pub const GROUPS_PATH: &str = api::GROUPS_PATH;
 /// Transfers the leadership.
-pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
+pub const TRANSFER_PATH: &str = api::TRANSFER_PATH;
 /// Raises the version of the cluster.
-pub const RAISE_VERSION_PATH: &str = "/node/v1/raise-version";
+pub const RAISE_VERSION_PATH: &str = api::RAISE_VERSION_PATH;
 /// A member: this path, then the id of the node.
-pub const MEMBERS_PATH: &str = "/node/v1/members/";
+pub const MEMBERS_PATH: &str = api::MEMBERS_PATH;
 /// Builds a snapshot.
-pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
+pub const SNAPSHOT_PATH: &str = api::SNAPSHOT_PATH;
 /// Whether the process runs.
-pub const HEALTH_PATH: &str = "/node/v1/health";
+pub const HEALTH_PATH: &str = api::HEALTH_PATH;
 /// Whether the node can serve.
-pub const READY_PATH: &str = "/node/v1/ready";
+pub const READY_PATH: &str = api::READY_PATH;
 /// The state as a backup, which every node of `openraft-node` gives.
-pub const BACKUP_PATH: &str = "/node/v1/backup";
+pub const BACKUP_PATH: &str = api::BACKUP_PATH;
 /// The same, but the node does not ask the leader first, so the state may be old.
-pub const STALE_BACKUP_PATH: &str = "/node/v1/backup?stale=true";
+pub const STALE_BACKUP_PATH: &str = api::STALE_BACKUP_PATH;
 
 /// The kind of an error. Programs decide by this; the message is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +73,28 @@ pub enum ErrorCode {
     /// A code this version does not know.
     #[serde(other)]
     Other,
+}
+
+impl ErrorCode {
+    /// The code of the library that has the same effect. `None` for [`Other`](Self::Other).
+    pub fn general(self) -> Option<Code> {
+        Some(match self {
+            Self::UnknownRoute => Code::UnknownRoute,
+            Self::MethodNotAllowed => Code::MethodNotAllowed,
+            Self::BadQuery | Self::BadKey | Self::BadBody => Code::BadQuery,
+            Self::NotProposed | Self::NotLeader | Self::ReadTimedOut => Code::NotProposed,
+            Self::Overloaded => Code::Overloaded,
+            Self::OutcomeUnknown => Code::OutcomeUnknown,
+            Self::Stopped => Code::Stopped,
+            Self::NotReady => Code::NotReady,
+            Self::TransferFailed => Code::TransferFailed,
+            Self::ChangeRefused => Code::ChangeRefused,
+            Self::NotFound | Self::ValueTooLarge | Self::VersionMismatch | Self::PreconditionFailed => {
+                Code::Refused
+            }
+            Self::Other => return None,
+        })
+    }
 }
 
 /// The body of every answer with an error.

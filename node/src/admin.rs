@@ -6,11 +6,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
-use axum::http::{Method, StatusCode, Uri, header};
+use axum::http::{Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use openraft_adapters::engine::LogIdOptionExt;
+use openraft_client::api::Code;
 use openraft_engine::{BasicNode, ClusterVersion, MembershipChange, NewNode, StoreId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -123,23 +124,36 @@ impl AdminError {
 
 impl IntoResponse for AdminError {
     fn into_response(self) -> Response {
-        let status = match self.code {
-            AdminErrorCode::UnknownRoute => StatusCode::NOT_FOUND,
-            AdminErrorCode::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-            AdminErrorCode::Unauthorized => StatusCode::UNAUTHORIZED,
-            AdminErrorCode::BadQuery => StatusCode::BAD_REQUEST,
-            AdminErrorCode::NotProposed | AdminErrorCode::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
-            AdminErrorCode::ChangeRefused
-            | AdminErrorCode::TransferFailed
-            | AdminErrorCode::SessionOver
-            | AdminErrorCode::NoSessions => StatusCode::CONFLICT,
-            AdminErrorCode::ReplyDropped => StatusCode::GONE,
-            AdminErrorCode::Stopped | AdminErrorCode::NotReady => StatusCode::SERVICE_UNAVAILABLE,
-            AdminErrorCode::Overloaded => StatusCode::TOO_MANY_REQUESTS,
-            AdminErrorCode::Refused => StatusCode::UNPROCESSABLE_ENTITY,
-        };
-        (status, Json(self)).into_response()
+        (Code::from(self.code).status(), Json(self)).into_response()
     }
+}
+
+/// Converts between the two enums, which have the same variants.
+macro_rules! same_codes {
+    ($($code:ident),*) => {
+        impl From<AdminErrorCode> for Code {
+            fn from(code: AdminErrorCode) -> Self {
+                match code {
+                    $(AdminErrorCode::$code => Self::$code,)*
+                }
+            }
+        }
+
+        impl From<Code> for AdminErrorCode {
+            fn from(code: Code) -> Self {
+                match code {
+                    $(Code::$code => Self::$code,)*
+                    // A later version of `openraft-client` may have more codes. This one promises nothing.
+                    _ => Self::OutcomeUnknown,
+                }
+            }
+        }
+    };
+}
+
+same_codes! {
+    UnknownRoute, MethodNotAllowed, Unauthorized, BadQuery, NotProposed, OutcomeUnknown, ChangeRefused,
+    TransferFailed, Stopped, NotReady, Overloaded, Refused, SessionOver, ReplyDropped, NoSessions
 }
 
 /// A weak reference to the node, so that its routes do not keep it alive.
@@ -186,22 +200,19 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
     fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
         let within = Duration::from_millis(self.config().write_timeout_ms).as_secs_f64();
-        let (code, message) = match error {
-            WriteError::NotWritten { reason } | WriteError::Overloaded { reason } => (
+        let (code, reason) = (error.code(), error.into_reason());
+        let (code, message) = match code {
+            Code::NotProposed | Code::Overloaded => (
                 AdminErrorCode::NotProposed,
                 format!(
                     "no leader accepted the request within {within} s: {reason}; nothing was changed, it is safe to try again"
                 ),
             ),
-            WriteError::Refused { reason } => (refused, reason),
-            WriteError::OutcomeUnknown { reason } => (
-                AdminErrorCode::OutcomeUnknown,
-                format!("{reason}; it is safe to try again; {}", self.why_no_quorum()),
-            ),
-            WriteError::NoMember { reason } => (AdminErrorCode::NotReady, reason),
-            WriteError::Stopped(fatal) => (AdminErrorCode::Stopped, fatal.to_string()),
-            // The other errors concern client sessions, which admin requests do not use.
-            error => (refused, error.to_string()),
+            Code::OutcomeUnknown => {
+                (code.into(), format!("{reason}; it is safe to try again; {}", self.why_no_quorum()))
+            }
+            Code::Refused => (refused, reason),
+            code => (code.into(), reason),
         };
         AdminError { code, message, leader: self.leader_elsewhere() }
     }

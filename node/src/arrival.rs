@@ -12,15 +12,14 @@ use openraft_core::join::{JoinError, Joining};
 use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
 use openraft_multi::{MultiRaft, Standing};
-use openraft_network_http::Dialer;
 use tokio::sync::watch;
 
+use crate::NodeTypeConfig;
 use crate::forward::Forwarder;
 use crate::parts::NodeNetwork;
 use crate::rejoining::{Note, Rejoining};
 use crate::versions::{AskVersions, Versions};
-use crate::whois::{Found, whois};
-use crate::{NodeTypeConfig, Token};
+use crate::whois::Found;
 
 /// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
@@ -48,13 +47,12 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) me: BasicNode,
     /// The addresses of other nodes that the operator has given.
     pub(crate) given: Vec<BasicNode>,
-    pub(crate) dialer: Dialer,
-    pub(crate) token: Option<Token>,
+    pub(crate) forwarder: Forwarder,
     pub(crate) groups: Option<MultiRaft<C>>,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions<C>>,
-    /// See [`AskVersions::forwarder`].
-    pub(crate) forwarder: Option<Forwarder>,
+    /// Whether the nodes use the library's network, so that `forwarder` can ask them for their versions.
+    pub(crate) over_http: bool,
 }
 
 /// What a node that arrives waits for, in words for an operator.
@@ -193,7 +191,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         loop {
             self.env.sleep(REMOVED_PAUSE).await;
             for listed in &self.given {
-                let Found::Node(status) = whois(&listed.addr, &self.dialer, self.token.as_ref()).await else {
+                let Found::Node(status) = self.forwarder.whois(&listed.addr).await else {
                     continue;
                 };
                 let is_formed = status.cluster_id.as_ref() == Some(&ours) && status.leader.is_some();
@@ -290,7 +288,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         if metrics.wait_for(|m| m.current_leader == Some(m.id)).await.is_err() {
             return std::future::pending().await;
         }
-        match whois(&self.me.addr, &self.dialer, self.token.as_ref()).await {
+        match self.forwarder.whois(&self.me.addr).await {
             Found::Node(status) if status.store_id == me.store_id.to_string() => {}
             _ => {
                 tracing::warn!(
@@ -311,7 +309,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         let Identity { replica, cluster_name, .. } = self.identity.identity();
         let network = AskVersions {
             network: self.network.clone(),
-            forwarder: self.forwarder.clone(),
+            forwarder: self.over_http.then(|| self.forwarder.clone()),
             versions: self.versions.clone(),
             store_id: replica.store_id,
             cluster_id: formation::cluster_id(&cluster_name, self.formation.list()),

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use openraft_adapters::ClientSession;
-use openraft_client::shared::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use openraft_client::api::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -152,20 +152,7 @@ fn session(uri: &Uri) -> Result<Option<ClientSession>, AdminError> {
 }
 
 fn write_failed<A: App>(node: &RaftNode<NodeTypes<A>>, error: WriteError) -> AdminError {
-    let (code, message) = match error {
-        WriteError::NotWritten { reason } => (AdminErrorCode::NotProposed, reason),
-        WriteError::Overloaded { reason } => (AdminErrorCode::Overloaded, reason),
-        WriteError::Refused { reason } => (AdminErrorCode::Refused, reason),
-        WriteError::OutcomeUnknown { reason } => (AdminErrorCode::OutcomeUnknown, reason),
-        WriteError::SessionOver { reason } => (AdminErrorCode::SessionOver, reason),
-        WriteError::NoSessions { reason } => (AdminErrorCode::NoSessions, reason),
-        WriteError::NoMember { reason } => (AdminErrorCode::NotReady, reason),
-        WriteError::Stopped(fatal) => (AdminErrorCode::Stopped, fatal.to_string()),
-        error @ WriteError::ReplyDropped => (AdminErrorCode::ReplyDropped, error.to_string()),
-        // A later version of `openraft-client` may have more errors. This code promises nothing.
-        error => (AdminErrorCode::OutcomeUnknown, error.to_string()),
-    };
-    AdminError { leader: node.leader_elsewhere(), ..AdminError::new(code, message) }
+    AdminError { code: error.code().into(), message: error.into_reason(), leader: node.leader_elsewhere() }
 }
 
 async fn write<A: App>(

@@ -1,4 +1,4 @@
-//! The errors of starting a node, of writes and of reads.
+//! The errors of starting a node, and of waiting until it is ready.
 
 use std::fmt;
 use std::io::ErrorKind;

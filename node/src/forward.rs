@@ -1,23 +1,21 @@
-//! Sends an order to the leader, and finds out from the answer, or from the error, whether the leader certainly did not
-//! carry it out.
+//! A node's requests to other nodes: questions, and orders for the leader. It finds out from the answer to an order, or from the
+//! error, whether the leader certainly did not carry it out.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::AUTHORIZATION;
-use hyper::{Request, StatusCode};
+use hyper::Method;
 use openraft_adapters::Env;
-use openraft_client::shared::attempts::Refusal;
-use openraft_client::shared::{HttpClient, MAX_REPLY_BYTES, http_client};
-use openraft_engine::{ClusterId, ClusterVersion, HumanTime};
-use openraft_network_http::{Dialer, KNOWN_VERSION_HEADER, REQUIRES_TLS_HEADER, innermost};
+use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
+use openraft_client::exchange::{Answer, Connect, Connections, Exchange, Request};
+use openraft_engine::{ClusterId, ClusterVersion};
+use openraft_network_http::KNOWN_VERSION_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::order::Outcome;
-use crate::whois::{self, Found, whois};
-use crate::{Token, WriteError, values};
+use crate::whois::{self, Found};
+use crate::{Token, values};
 
 /// The path at which a node receives orders from its peers.
 pub(crate) const ORDER_PATH: &str = "/node/v1/order";
@@ -55,28 +53,31 @@ impl Address {
     }
 }
 
-/// Sends orders to other nodes. All orders to a node share one connection, which stays open for later ones.
+/// Sends orders and questions to other nodes.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
-    client: HttpClient,
-    dialer: Dialer,
-    token: Option<Token>,
-    env: Env,
+    /// All orders to a node share one connection, which stays open for later ones.
+    orders: Exchange,
+    /// Each question has a connection of its own, because another process may listen at the address by now.
+    questions: Exchange,
 }
 
 impl Forwarder {
-    pub(crate) fn new(env: Env, dialer: Dialer, token: Option<Token>) -> Self {
-        Self { client: http_client(dialer.clone()), dialer, token, env }
+    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>) -> Self {
+        let connect: Arc<dyn Connect> = Arc::new(connect);
+        let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
+        Self { orders: exchange(Connections::Shared), questions: exchange(Connections::Fresh) }
     }
 
-    /// Asks who listens at `address`, on a connection of its own.
+    /// Asks who listens at `address`.
     pub(crate) async fn whois(&self, address: &str) -> Found {
-        whois(address, &self.dialer, self.token.as_ref()).await
+        self.ask(address, STATUS_PATH).await
     }
 
     /// Asks the node at `address` for the JSON at `path`.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
-        whois::ask(address, &self.dialer, self.token.as_ref(), path, None, whois::WITHIN).await
+        let request = Request::new(Method::GET, path);
+        self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
@@ -87,8 +88,8 @@ impl Forwarder {
         message: &(impl Serialize + Sync),
         within: Duration,
     ) -> Found<T> {
-        let body = serde_json::to_vec(message).unwrap_or_default().into();
-        whois::ask(address, &self.dialer, self.token.as_ref(), path, Some(body), within).await
+        let request = Request::new(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
+        self.questions.ask_once_connected(address, request, within).await.into()
     }
 
     /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for another group than the
@@ -103,75 +104,45 @@ impl Forwarder {
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
         body.extend_from_slice(order);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
-        let request = Request::post(format!("http://{target}{ORDER_PATH}{query}"))
-            .header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0)
-            .body(Full::new(Bytes::from(body)));
-        let mut request = match request {
-            Ok(request) => request,
-            Err(error) => return Outcome::NotTaken(format!("{target} is not an address: {error}")),
-        };
-        if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.authorization());
-        }
-        let exchange = async {
-            let response = self.client.request(request).await.map_err(|error| {
-                let cause = innermost(&error);
-                if error.is_connect() {
-                    Outcome::NotTaken(format!("the leader {target} cannot be reached: {cause}"))
-                } else {
-                    Outcome::Unknown(format!("the leader {target} gave no answer: {cause}"))
-                }
-            })?;
-            let status = response.status();
-            if response.headers().contains_key(REQUIRES_TLS_HEADER) {
-                return Err(Outcome::NotTaken(format!(
-                    "the leader {target} accepts only TLS connections, and this node connects in plain text"
-                )));
+        let request = Request::new(Method::POST, format!("{ORDER_PATH}{query}"))
+            .header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
+            .body(body);
+        match self.orders.ask(target, request, Duration::from_millis(address.within_ms) + MARGIN).await {
+            Ok(answer) if answer.status.is_success() => {
+                values::decode(&answer.body).unwrap_or_else(|error| {
+                    Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))
+                })
             }
-            let body = Limited::new(response.into_body(), MAX_REPLY_BYTES).collect().await;
-            let body = body
-                .map_err(|error| {
-                    Outcome::Unknown(format!("the leader {target} gave an incomplete answer: {error}"))
-                })?
-                .to_bytes();
-            if !status.is_success() {
-                return Err(not_carried_out(target, status, &body));
-            }
-            values::decode(&body).map_err(|error| {
-                Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))
-            })
-        };
-        let within = Duration::from_millis(address.within_ms) + MARGIN;
-        match self.env.timeout(within, exchange).await {
-            Ok(Ok(outcome) | Err(outcome)) => outcome,
-            Err(_) => Outcome::Unknown(format!(
-                "no answer came from the leader {target} within {}",
-                HumanTime(within)
-            )),
+            Ok(answer) => not_carried_out(target, &answer),
+            Err(error) => Outcome::failed(error.effect(), format!("the leader {target} {error}")),
         }
     }
 }
 
 /// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too large or incomplete with
 /// a bare status. That cannot be told from a proxy's answer, so its outcome is unknown too.
-fn not_carried_out(target: &str, status: StatusCode, body: &[u8]) -> Outcome {
-    let Some(refusal) = Refusal::of(body) else {
-        return Outcome::Unknown(format!(
-            "{target}, the address of the leader, answered {status} to a forwarded request, which is not a node's answer: is there \
-             a proxy, or another program?"
-        ));
+fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
+    let (effect, reason) = match ErrorBody::of(&answer.body) {
+        _ if answer.requires_tls() => (
+            Effect::NotTaken,
+            format!("the leader {target} accepts only TLS connections, and this node connects in plain text"),
+        ),
+        // The next leader may have this node's token.
+        Some(ErrorBody { code: Code::Unauthorized, .. }) => (
+            Effect::NotTaken,
+            format!("the leader {target} refuses the requests of this node: both need the same token"),
+        ),
+        Some(error) => (error.code.effect(), format!("the leader {target} answers: {}", error.message)),
+        None => (
+            Effect::Unknown,
+            format!(
+                "{target}, the address of the leader, answered {} to a forwarded request, which is not a node's answer: is \
+                 there a proxy, or another program?",
+                answer.status
+            ),
+        ),
     };
-    if refusal.code == "unauthorized" {
-        return Outcome::NotTaken(format!(
-            "the leader {target} refuses the requests of this node: both need the same token"
-        ));
-    }
-    let answers = |reason: String| format!("the leader {target} answers: {reason}");
-    match refusal.into_error() {
-        WriteError::NotWritten { reason } => Outcome::NotTaken(answers(reason)),
-        WriteError::Refused { reason } => Outcome::Refused(answers(reason)),
-        error => Outcome::Unknown(answers(error.to_string())),
-    }
+    Outcome::failed(effect, reason)
 }
 
 #[cfg(test)]

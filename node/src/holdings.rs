@@ -6,6 +6,7 @@ use openraft_engine::{ClusterId, StoreId};
 use openraft_multi::GroupStatus;
 use serde::{Deserialize, Serialize};
 
+use crate::api::GROUPS_PATH;
 use crate::forward::Forwarder;
 use crate::misfit::Unfit;
 use crate::whois::Found;
@@ -13,8 +14,6 @@ use crate::{GroupInfo, NodeTypeConfig, RaftNode};
 
 /// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
 pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
-/// Where a node of release 0.2.0 lists its groups.
-const GROUPS_PATH: &str = "/node/v1/groups";
 
 /// What a node has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -153,7 +152,8 @@ mod tests {
 
     use super::*;
     use crate::NodeStatus;
-    use crate::whois::{STATUS_PATH, WITHIN};
+    use crate::api::STATUS_PATH;
+    use crate::whois::WITHIN;
 
     /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
     async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {

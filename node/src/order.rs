@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_adapters::{ClientSession, Env, SessionError};
+use openraft_client::api::Effect;
 use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId,
@@ -95,6 +96,16 @@ impl Outcome {
         match postcard::to_stdvec(answer) {
             Ok(answer) => Self::Done(answer),
             Err(error) => Self::Unknown(format!("it took effect, but the reply does not encode: {error}")),
+        }
+    }
+
+    /// The outcome of an order that has no answer.
+    pub(crate) fn failed(effect: Effect, reason: String) -> Self {
+        match effect {
+            Effect::NotTaken => Self::NotTaken(reason),
+            Effect::Overloaded => Self::Overloaded(reason),
+            Effect::Refused => Self::Refused(reason),
+            _ => Self::Unknown(reason),
         }
     }
 

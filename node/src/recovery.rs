@@ -21,7 +21,8 @@ use openraft_storage_sled::{OpenError, SledStore};
 
 use self::plan::Plan;
 use crate::examination::{Store, open};
-use crate::whois::{self, Found, whois};
+use crate::forward::Forwarder;
+use crate::whois::{self, Found};
 use crate::{Examination, GROUP, MemberStatus, NodeStatus, check};
 
 pub use comparison::{Choice, Comparison, GroupComparison};
@@ -183,7 +184,8 @@ impl Survivor {
             };
             Some(&status.store_id) == store_id.as_ref() || (status.cluster_id.is_some() && is_same)
         };
-        match whois(address, &Dialer::new(None, whois::WITHIN), None).await {
+        let asker = Forwarder::new(openraft_adapters::Env::tokio(), Dialer::new(None, whois::WITHIN), None);
+        match asker.whois(address).await {
             Found::Node(status) if is_of_old_cluster(&status) => {
                 Some(format!("node {} runs at {address}", status.id))
             }

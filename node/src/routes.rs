@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::routing::any;
 
-use crate::{NodeTypeConfig, RaftNode, admin};
+use crate::{NodeTypeConfig, RaftNode, admin, api};
 
 /// All of them. The operators' do not keep the node alive.
 pub(crate) fn router<C: NodeTypeConfig>(
@@ -13,6 +13,6 @@ pub(crate) fn router<C: NodeTypeConfig>(
 ) -> Router {
     let admin = node.admin_routes().nest("/app", clients.unwrap_or_default());
     let admin = admin.method_not_allowed_fallback(admin::method_not_allowed);
-    let own = Router::new().nest("/node/v1", admin).route("/node/{*unknown}", any(admin::unknown_route));
+    let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(admin::unknown_route));
     application.unwrap_or_default().merge(own)
 }

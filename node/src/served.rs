@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
+use openraft_client::api::{Code, ErrorBody, POSTCARD, TOKEN_CHALLENGE};
 use openraft_core::Raft;
 use openraft_engine::ClusterId;
 use serde::Serialize;
@@ -27,9 +28,6 @@ use crate::{NodeTypeConfig, RaftNode, Token, values};
 
 /// The largest order besides a write: a change of the members.
 const MAX_CHANGE_BYTES: usize = 64 * 1024;
-
-/// What the answer to a request without the token says in the header `WWW-Authenticate`.
-pub(crate) const SCHEME: &str = "Bearer realm=\"openraft\"";
 
 /// How long a small request, or the rest of a refused one, is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
@@ -108,16 +106,19 @@ pub(crate) async fn read_rest(body: Incoming, largest: usize) {
 /// Refuses a request without the token.
 pub(crate) async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
     read_rest(body, largest).await;
-    let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; raft-kv \
-                   sends the one in --token-file";
-    let mut answer = refusal(StatusCode::UNAUTHORIZED, "unauthorized", message);
-    answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(SCHEME));
+    let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; a command \
+                   line sends the one in --token-file";
+    let mut answer = refusal(Code::Unauthorized, message);
+    answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(TOKEN_CHALLENGE));
     answer
 }
 
 /// An error in the form of all errors of a node. By this form, the receiver knows that no proxy has sent it.
-pub(crate) fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Full<Bytes>> {
-    let mut answer = json(&serde_json::json!({ "code": code, "message": message }));
+pub(crate) fn refusal(code: Code, message: &str) -> Response<Full<Bytes>> {
+    with_status(code.status(), json(&ErrorBody::new(code, message)))
+}
+
+fn with_status(status: StatusCode, mut answer: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
     *answer.status_mut() = status;
     answer
 }
@@ -135,19 +136,15 @@ async fn answer_member<C: NodeTypeConfig>(
 ) -> Response<Full<Bytes>> {
     let is_order = request.uri().path() == REJOIN_PATH;
     if request.method() != if is_order { Method::POST } else { Method::GET } {
-        return refusal(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method_not_allowed",
-            "only other nodes use this path",
-        );
+        return refusal(Code::MethodNotAllowed, "only other nodes use this path");
     }
     let body = timeout(REST_WITHIN, Limited::new(request.into_body(), MAX_CHANGE_BYTES).collect()).await;
     let order = body.ok().and_then(|body| serde_json::from_slice(&body.ok()?.to_bytes()).ok());
     match (node.upgrade(), order) {
-        (None, _) => refusal(StatusCode::SERVICE_UNAVAILABLE, "stopped", "the node has ended"),
+        (None, _) => refusal(Code::Stopped, "the node has ended"),
         (Some(node), _) if !is_order => json(&node.holdings()),
         (Some(node), Some(order)) => json(&node.take_rejoin_order(order).await),
-        (Some(_), None) => refusal(StatusCode::BAD_REQUEST, "bad_query", "this is no order to join again"),
+        (Some(_), None) => refusal(Code::BadQuery, "this is no order to join again"),
     }
 }
 
@@ -168,11 +165,11 @@ async fn take_order<C: NodeTypeConfig>(
         Ok(body) => body.to_bytes(),
         Err(error) if error.is::<LengthLimitError>() => {
             let message = "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
-            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "refused", message);
+            return with_status(StatusCode::PAYLOAD_TOO_LARGE, refusal(Code::Refused, message));
         }
         Err(error) => {
             let message = format!("the request did not arrive whole: {error}");
-            return refusal(StatusCode::BAD_REQUEST, "not_proposed", &message);
+            return with_status(StatusCode::BAD_REQUEST, refusal(Code::NotProposed, &message));
         }
     };
     let outcome = match node.upgrade() {
@@ -186,7 +183,7 @@ async fn take_order<C: NodeTypeConfig>(
         },
         None => Outcome::NotTaken("the node has ended".to_owned()),
     };
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
     *answer.body_mut() = postcard::to_stdvec(&outcome).unwrap_or_default().into();
     answer
 }
@@ -255,7 +252,7 @@ impl<C: NodeTypeConfig> Service<Request<Incoming>> for Bare<C> {
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
         let mut answer = Response::new(Full::default());
-        let asked = request.method() == Method::GET && request.uri().path() == crate::whois::STATUS_PATH;
+        let asked = request.method() == Method::GET && request.uri().path() == crate::api::STATUS_PATH;
         match self.0.upgrade().filter(|_| asked) {
             Some(node) => answer = json(&node.status()),
             None => *answer.status_mut() = StatusCode::NOT_FOUND,

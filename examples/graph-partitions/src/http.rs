@@ -1,15 +1,12 @@
 //! The client of the HTTP interface, for other nodes and for the command line.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryFutureExt;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::header::CONTENT_TYPE;
-use hyper::{Method, Request};
-use hyper_util::client::legacy::Client as Pool;
-use hyper_util::rt::TokioExecutor;
-use openraft_node::network_http::{Dialer, innermost};
+use openraft_node::axum::body::Bytes;
+use openraft_node::axum::http::{HeaderValue, Method};
+use openraft_node::exchange::{Connections, Exchange, Request, env_of_caller};
+use openraft_node::network_http::Dialer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -22,11 +19,15 @@ const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 /// Asks nodes over HTTP. Connections stay open for later requests.
 #[derive(Clone, Debug)]
-pub struct Client(Pool<Dialer, Full<Bytes>>);
+pub struct Client(Exchange);
 
 impl Default for Client {
     fn default() -> Self {
-        Self(Pool::builder(TokioExecutor::new()).build(Dialer::new(None, CONNECT_TIMEOUT)))
+        let dialer = Arc::new(Dialer::new(None, CONNECT_TIMEOUT));
+        Self(
+            Exchange::new(env_of_caller(), dialer, Connections::Reused)
+                .with_max_answer_bytes(MAX_ANSWER_BYTES),
+        )
     }
 }
 
@@ -42,22 +43,15 @@ impl Client {
         path: &str,
         body: impl Into<Bytes>,
     ) -> Result<T, String> {
-        let request = Request::builder().method(method).uri(format!("http://{target}{path}"));
-        let request = request.header(CONTENT_TYPE, "application/json");
-        let request = request.body(Full::new(body.into())).map_err(|error| error.to_string())?;
-        let exchange = async {
-            let response = self.0.request(request).map_err(|error| innermost(&error)).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await;
-            let body = body.map_err(|error| error.to_string())?.to_bytes();
-            if !status.is_success() {
-                return Err(format!("{status}: {}", String::from_utf8_lossy(&body)));
-            }
-            serde_json::from_slice(&body).map_err(|error| format!("the answer is not understood: {error}"))
-        };
-        let answered = tokio::time::timeout(ANSWER_TIMEOUT, exchange).await;
-        let answered = answered.unwrap_or_else(|_| Err("there was no answer in time".to_owned()));
-        answered.map_err(|error| format!("{target}: {error}"))
+        let json = HeaderValue::from_static("application/json");
+        let request = Request::new(method, path).header("content-type", json).body(body);
+        let answer = self.0.ask(target, request, ANSWER_TIMEOUT).await;
+        let answer = answer.map_err(|error| format!("{target} {error}"))?;
+        if !answer.status.is_success() {
+            return Err(format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body)));
+        }
+        serde_json::from_slice(&answer.body)
+            .map_err(|error| format!("{target}: the answer is not understood: {error}"))
     }
 
     /// Like [`call`](Self::call), with a body in JSON.

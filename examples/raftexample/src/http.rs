@@ -1,6 +1,7 @@
 //! What clients ask for: values by `PUT` and `GET /key`, members by `POST` and `DELETE /id`.
 
 use bytes::Bytes;
+use openraft_node::api::Effect;
 use openraft_node::axum::Router;
 use openraft_node::axum::extract::State;
 use openraft_node::axum::http::header::ALLOW;
@@ -22,14 +23,9 @@ impl IntoResponse for Failure {
 
 impl From<WriteError> for Failure {
     fn from(error: WriteError) -> Self {
-        let status = match &error {
-            WriteError::NotWritten { .. }
-            | WriteError::Overloaded { .. }
-            | WriteError::NoMember { .. }
-            | WriteError::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
-            WriteError::Refused { .. } => StatusCode::CONFLICT,
-            WriteError::OutcomeUnknown { .. } => StatusCode::GATEWAY_TIMEOUT,
-            // An error that a later release has added. The outcome is unknown.
+        let status = match error.code().effect() {
+            Effect::NotTaken | Effect::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Effect::Refused => StatusCode::CONFLICT,
             _ => StatusCode::GATEWAY_TIMEOUT,
         };
         Self(status, error.to_string())

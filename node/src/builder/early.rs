@@ -9,10 +9,11 @@ use bytes::Bytes;
 use futures::future::{self, BoxFuture, FutureExt};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response};
 use openraft_adapters::{
     FormReply, FormRequest, FormationServer, IdentityStore, JoinReply, JoinRequest, JoinServer,
 };
+use openraft_client::api::{Code, HEALTH_PATH, STATUS_PATH};
 use openraft_engine::{BasicNode, ClusterVersion};
 use openraft_network_http::{RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::net::TcpListener;
@@ -20,10 +21,8 @@ use tokio::sync::watch;
 use tower_service::Service;
 
 use crate::served::{json, read_rest, refusal, refuse};
-use crate::whois::STATUS_PATH;
 use crate::{NodeStatus, NodeTypeConfig, Token};
 
-const HEALTH_PATH: &str = "/node/v1/health";
 const STARTING: &str = "it is starting, and waits for a snapshot";
 
 /// The paths of the application that say what `health` and `status` of the admin routes say.
@@ -88,11 +87,7 @@ impl Early {
         } else if asks_for([STATUS_PATH, &self.own_paths.status]) {
             json(&NodeStatus { waiting_for: vec![waits], ..self.status.clone() })
         } else {
-            refusal(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "not_ready",
-                &format!("the node is starting, and waits {waits}"),
-            )
+            refusal(Code::NotReady, &format!("the node is starting, and waits {waits}"))
         }
     }
 }

@@ -233,12 +233,11 @@ impl<C: NodeTypeConfig> Starting<C> {
             identity: self.identity.clone(),
             me: self.me(),
             given: others.chain(join).cloned().collect(),
-            dialer: self.network.dialer.clone(),
-            token: self.settings.token.clone(),
+            forwarder: self.forwarder(),
             groups,
             rejoining: self.rejoining.clone(),
             versions: versions.clone(),
-            forwarder: self.network.http.is_some().then(|| self.forwarder()),
+            over_http: self.network.http.is_some(),
         };
         let (report, standing) = watch::channel(with.standing());
         let arriving = or_end(raft.clone(), "forming or joining the cluster", with.arrive(arrival, report));

@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use openraft_node::api::{Code, Effect};
 use openraft_node::{Consistency as Freshness, HumanTime, Node, ReadError, WriteError};
 
 use crate::state::KvState;
@@ -90,26 +91,25 @@ fn with_options(advice: String) -> String {
 /// The error for a failed write. It says whether the write certainly had no effect, or its outcome is unknown.
 pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
     let within = HumanTime(Duration::from_millis(node.raft_node().config().write_timeout_ms));
-    let (code, message) = match error {
-        WriteError::NotWritten { reason } => (
+    let (code, reason) = (error.code(), error.into_reason());
+    let (code, message) = match code {
+        Code::NotProposed => (
             ErrorCode::NotProposed,
             format!(
                 "no leader took the request within {within}: {reason}; nothing was written, it is safe to try again"
             ),
         ),
-        WriteError::OutcomeUnknown { reason } => (
+        Code::Overloaded => (ErrorCode::Overloaded, with_options(reason)),
+        Code::NotReady => (ErrorCode::NotReady, reason),
+        Code::Stopped => (ErrorCode::Stopped, reason),
+        code if code.effect() == Effect::Refused => (ErrorCode::BadBody, reason),
+        _ => (
             ErrorCode::OutcomeUnknown,
             format!(
                 "the outcome of the write is unknown ({reason}): it may or may not have happened, or may yet happen; {}",
                 node.raft_node().why_no_quorum()
             ),
         ),
-        WriteError::Overloaded { reason } => (ErrorCode::Overloaded, with_options(reason)),
-        WriteError::Refused { reason } => (ErrorCode::BadBody, reason),
-        WriteError::NoMember { reason } => (ErrorCode::NotReady, reason),
-        WriteError::Stopped(fatal) => (ErrorCode::Stopped, fatal.to_string()),
-        // After an error that this program does not know, the write may have taken effect.
-        error => (ErrorCode::OutcomeUnknown, error.to_string()),
     };
     ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())
 }

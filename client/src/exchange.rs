@@ -1,0 +1,274 @@
+//! One request to one node, and its answer. If there is none, the error says whether the request may have arrived.
+//!
+//! An [`Exchange`] takes its connections from [`Connect`], and its time and tasks from an [`Env`]. It never sends a request
+//! twice.
+
+mod connect;
+mod runtime;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, WWW_AUTHENTICATE};
+use hyper::{HeaderMap, Method, Response, StatusCode};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::capture_connection;
+use openraft_adapters::Env;
+use openraft_engine::HumanTime;
+use openraft_network_http::{REQUIRES_TLS_HEADER, innermost};
+
+use crate::Token;
+use crate::api::{Effect, TOKEN_CHALLENGE};
+use connect::Connector;
+pub use connect::{Connect, HttpVersion, Stream};
+use runtime::Runtime;
+pub use runtime::env_of_caller;
+
+/// The largest answer that is read into memory, unless [`Exchange::with_max_answer_bytes`] says otherwise.
+const MAX_ANSWER_BYTES: usize = 64 << 20;
+/// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request that is sent in
+/// that moment has an unknown outcome.
+const IDLE: Duration = Duration::from_secs(15);
+/// How often a node must show that it still answers on the connection, and how long this may take. After that, the
+/// connection is closed, and the next request tries another one.
+const PING: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How much of one large answer, and of all answers together, may arrive before it was read, in bytes.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 8 << 20;
+
+/// How requests use connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Connections {
+    /// HTTP/2: all requests to a node share one connection. It is closed if the node falls silent.
+    Shared,
+    /// HTTP/1.1: a request has a connection for itself, which then stays open for later ones.
+    Reused,
+    /// HTTP/1.1: every request opens a connection, and so reaches the process that listens now.
+    Fresh,
+}
+
+/// A request, without the node to which it goes.
+#[derive(Clone, Debug)]
+pub struct Request {
+    method: Method,
+    path: String,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl Request {
+    /// A request without headers and body. `path` may have a query.
+    pub fn new(method: Method, path: impl Into<String>) -> Self {
+        Self { method, path: path.into(), headers: HeaderMap::new(), body: Bytes::new() }
+    }
+
+    /// Sets a header.
+    ///
+    /// # Panics
+    /// If `name` is not the name of a header in lower case.
+    #[must_use]
+    pub fn header(mut self, name: &'static str, value: HeaderValue) -> Self {
+        self.headers.insert(HeaderName::from_static(name), value);
+        self
+    }
+
+    /// Sets the body.
+    #[must_use]
+    pub fn body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+}
+
+/// A whole answer, of a node or of whatever else listens at its address.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Answer {
+    /// Whether a node has refused the request because it came in plain text.
+    pub fn requires_tls(&self) -> bool {
+        self.headers.contains_key(REQUIRES_TLS_HEADER)
+    }
+
+    /// Whether a node has refused the request because it lacks the node's token.
+    pub fn requires_token(&self) -> bool {
+        self.status == StatusCode::UNAUTHORIZED
+            && self.headers.get(WWW_AUTHENTICATE).is_some_and(|challenge| challenge == TOKEN_CHALLENGE)
+    }
+}
+
+/// Why a request has no answer. The text follows the name of the node, as in "10.0.0.1:7000 cannot be reached: …".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoAnswer {
+    /// There was no connection, so nothing was sent.
+    #[error("cannot be reached: {0}")]
+    NotSent(String),
+    /// The request may have arrived. Then the connection broke, or the answer cannot be read.
+    #[error("gave no answer: {0}")]
+    Broken(String),
+    /// The request may have arrived, and this time has passed without a whole answer.
+    #[error("gave no answer within {}", HumanTime(*.0))]
+    Silent(Duration),
+}
+
+impl NoAnswer {
+    /// What has become of the request.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::NotSent(_) => Effect::NotTaken,
+            Self::Broken(_) | Self::Silent(_) => Effect::Unknown,
+        }
+    }
+}
+
+/// Sends requests to nodes. It is cheap to clone, and all clones share their connections.
+#[derive(Clone)]
+pub struct Exchange {
+    pool: Arc<Client<Connector, Full<Bytes>>>,
+    env: Env,
+    token: Option<Token>,
+    max_answer_bytes: usize,
+}
+
+impl fmt::Debug for Exchange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Exchange").finish_non_exhaustive()
+    }
+}
+
+impl Exchange {
+    /// This opens no connection: the first request to a node does.
+    pub fn new(env: Env, connect: Arc<dyn Connect>, connections: Connections) -> Self {
+        let runtime = Runtime::new(env.clone());
+        let mut pool = Client::builder(runtime.clone());
+        pool.timer(runtime.clone()).pool_timer(runtime).pool_idle_timeout(IDLE);
+        let version = match connections {
+            Connections::Shared => {
+                pool.http2_only(true);
+                pool.http2_keep_alive_interval(PING).http2_keep_alive_timeout(PING_TIMEOUT);
+                pool.http2_initial_stream_window_size(STREAM_WINDOW);
+                pool.http2_initial_connection_window_size(CONNECTION_WINDOW);
+                HttpVersion::Http2
+            }
+            Connections::Reused => HttpVersion::Http1,
+            Connections::Fresh => {
+                pool.pool_max_idle_per_host(0);
+                HttpVersion::Http1
+            }
+        };
+        let pool = Arc::new(pool.build(Connector { connect, version }));
+        Self { pool, env, token: None, max_answer_bytes: MAX_ANSWER_BYTES }
+    }
+
+    /// Sends this token with every request.
+    #[must_use]
+    pub fn with_token(self, token: Option<Token>) -> Self {
+        Self { token, ..self }
+    }
+
+    /// Sets the size of the largest answer that is read. Default: 64 MiB.
+    #[must_use]
+    pub fn with_max_answer_bytes(self, max_answer_bytes: usize) -> Self {
+        Self { max_answer_bytes, ..self }
+    }
+
+    /// The clock by which this waits.
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
+    /// Sends `request` to `target`, as `host:port`, and reads the answer, all `within` this time.
+    ///
+    /// # Errors
+    /// If there is no whole answer. An answer with an error is no error here.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the request may still arrive.
+    pub async fn ask(&self, target: &str, request: Request, within: Duration) -> Result<Answer, NoAnswer> {
+        let mut request = self.addressed(target, request)?;
+        let connection = capture_connection(&mut request);
+        match self.env.timeout(within, self.whole(request)).await {
+            Ok(answer) => answer,
+            // A request gets its connection before its first byte is written, and has now been dropped.
+            Err(_) if connection.connection_metadata().is_none() => {
+                Err(NoAnswer::NotSent(format!("no connection was made within {}", HumanTime(within))))
+            }
+            Err(_) => Err(NoAnswer::Silent(within)),
+        }
+    }
+
+    /// Like [`ask`](Self::ask), but the time begins when there is a connection. Before that, the limits of [`Connect`] apply.
+    ///
+    /// # Errors
+    /// Like [`ask`](Self::ask).
+    pub async fn ask_once_connected(
+        &self,
+        target: &str,
+        request: Request,
+        within: Duration,
+    ) -> Result<Answer, NoAnswer> {
+        let mut request = self.addressed(target, request)?;
+        let mut connection = capture_connection(&mut request);
+        let silent = async {
+            drop(connection.wait_for_connection_metadata().await);
+            self.env.sleep(within).await;
+        };
+        tokio::select! {
+            biased;
+            answer = self.whole(request) => answer,
+            () = silent => Err(NoAnswer::Silent(within)),
+        }
+    }
+
+    /// Sends `request` to `target`, and returns the answer before its body was read. There is no limit of time or size.
+    ///
+    /// # Errors
+    /// If no answer begins.
+    pub async fn open(&self, target: &str, request: Request) -> Result<Response<Incoming>, NoAnswer> {
+        self.head(self.addressed(target, request)?).await
+    }
+
+    fn addressed(&self, target: &str, request: Request) -> Result<hyper::Request<Full<Bytes>>, NoAnswer> {
+        let Request { method, path, mut headers, body } = request;
+        let uri = format!("http://{target}{path}").parse();
+        let uri = uri.map_err(|error| NoAnswer::NotSent(format!("it is not an address: {error}")))?;
+        if let Some(token) = &self.token {
+            headers.insert(AUTHORIZATION, token.authorization());
+        }
+        let mut request = hyper::Request::new(Full::new(body));
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+
+    async fn head(&self, request: hyper::Request<Full<Bytes>>) -> Result<Response<Incoming>, NoAnswer> {
+        self.pool.request(request).await.map_err(|error| match error.is_connect() {
+            true => NoAnswer::NotSent(innermost(&error)),
+            false => NoAnswer::Broken(innermost(&error)),
+        })
+    }
+
+    async fn whole(&self, request: hyper::Request<Full<Bytes>>) -> Result<Answer, NoAnswer> {
+        let (head, body) = self.head(request).await?.into_parts();
+        let body = Limited::new(body, self.max_answer_bytes).collect().await;
+        let body = body.map_err(|error| NoAnswer::Broken(format!("it is incomplete: {error}")))?;
+        Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
+    }
+}

@@ -1,0 +1,120 @@
+//! Where connections come from.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use hyper::Uri;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use openraft_network_http::Dialer;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tower_service::Service;
+
+/// The bytes of a connection, in both directions.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
+
+/// What will be spoken on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HttpVersion {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2.
+    Http2,
+}
+
+/// Opens connections to nodes. [`Dialer`] does so with TCP and TLS; a simulation has connections of its own.
+#[async_trait]
+pub trait Connect: Send + Sync + 'static {
+    /// Connects to `address`, as `host:port`, in a limited time.
+    ///
+    /// # Errors
+    /// Why there is no connection, as a sentence for an operator.
+    async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String>;
+}
+
+#[async_trait]
+impl Connect for Dialer {
+    async fn connect(&self, address: &str, _: HttpVersion) -> Result<Box<dyn Stream>, String> {
+        Ok(Box::new(Dialer::connect(self, address).await.map_err(|error| error.to_string())?))
+    }
+}
+
+/// A [`Connect`] in the form that hyper's pool needs.
+#[derive(Clone)]
+pub(super) struct Connector {
+    pub(super) connect: Arc<dyn Connect>,
+    pub(super) version: HttpVersion,
+}
+
+impl Service<Uri> for Connector {
+    type Response = Opened;
+    type Error = String;
+    type Future = BoxFuture<'static, Result<Opened, String>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Self { connect, version } = self.clone();
+        async move {
+            let address = uri.authority().map_or("", |authority| authority.as_str());
+            Ok(Opened(TokioIo::new(connect.connect(address, version).await?)))
+        }
+        .boxed()
+    }
+}
+
+/// A [`Stream`] in the form that hyper's pool needs.
+pub(super) struct Opened(TokioIo<Box<dyn Stream>>);
+
+impl Connection for Opened {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl Read for Opened {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl Write for Opened {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
