@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -96,12 +96,8 @@ impl Form {
 
 /// The whole body, if it is as small as a command must be.
 async fn whole<A: App>(node: &RaftNode<NodeTypes<A>>, body: Body) -> Result<bytes::Bytes, AdminError> {
-    let most = node.config().max_proposal_bytes;
-    let read = to_bytes(body, usize::try_from(most).unwrap_or(usize::MAX)).await;
-    read.map_err(|error| {
-        let message = format!("the body cannot be read, or has more than {most} bytes: {error}");
-        AdminError::new(AdminErrorCode::Refused, message)
-    })
+    let read = node.read_body(body, node.config().max_proposal_bytes).await;
+    read.map_err(|error| AdminError::new(error.code().into(), error.to_string()))
 }
 
 /// The answer of `/session`.
@@ -162,12 +158,7 @@ async fn write<A: App>(
     body: Body,
 ) -> Result<Response, AdminError> {
     let (node, form, session) = (served.node()?, Form::of(&headers), session(&uri)?);
-    let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    // Many large commands that arrive at once must not take more memory than there is. The write reserves its own.
-    let room = node.raft().reserve(length.unwrap_or(u64::MAX).min(node.config().max_proposal_bytes));
-    let room = room.map_err(|error| AdminError::new(AdminErrorCode::Overloaded, error.to_string()))?;
     let command: A::Command = form.decode(&whole::<A>(&node, body).await?)?;
-    drop(room);
     let within = headers.get(WITHIN_HEADER).and_then(|within| within.to_str().ok()?.parse().ok());
     let written =
         node.write_within(session, command, within.map_or(Duration::MAX, Duration::from_millis)).await;

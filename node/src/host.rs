@@ -10,6 +10,7 @@ use openraft_network_http::{SnapshotTransfers, Traffic, Troubles};
 use tokio::sync::{oneshot, watch};
 
 use crate::NodeTypeConfig;
+use crate::bodies::Room;
 use crate::forward::Forwarder;
 use crate::metrics::Counters;
 use crate::rejoining::Rejoining;
@@ -35,6 +36,8 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     /// What the node has written to its disk.
     pub(crate) disk: DiskCounters,
     pub(crate) forwarder: Forwarder,
+    /// The memory for the bodies of requests that are arriving.
+    pub(crate) room_for_bodies: Room,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions<C>>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, FutureExt, MapOk, TryFutureExt};
-use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
@@ -24,12 +24,12 @@ use crate::host::Host;
 use crate::order::{ORDER_OVERHEAD_BYTES, Order, Outcome, carry_out};
 use crate::raft_node::WeakNode;
 use crate::rejoining::REJOIN_PATH;
-use crate::{NodeTypeConfig, RaftNode, Token, values};
+use crate::{BodyError, NodeTypeConfig, RaftNode, Token, values};
 
 /// The largest order besides a write: a change of the members.
 const MAX_CHANGE_BYTES: usize = 64 * 1024;
 
-/// How long a small request, or the rest of a refused one, is read.
+/// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Checks the token, if the node has one. Handles the orders of other nodes, and passes all other requests to `rest`.
@@ -138,14 +138,22 @@ async fn answer_member<C: NodeTypeConfig>(
     if request.method() != if is_order { Method::POST } else { Method::GET } {
         return refusal(Code::MethodNotAllowed, "only other nodes use this path");
     }
-    let body = timeout(REST_WITHIN, Limited::new(request.into_body(), MAX_CHANGE_BYTES).collect()).await;
-    let order = body.ok().and_then(|body| serde_json::from_slice(&body.ok()?.to_bytes()).ok());
-    match (node.upgrade(), order) {
-        (None, _) => refusal(Code::Stopped, "the node has ended"),
-        (Some(node), _) if !is_order => json(&node.holdings()),
-        (Some(node), Some(order)) => json(&node.take_rejoin_order(order).await),
-        (Some(_), None) => refusal(Code::BadQuery, "this is no order to join again"),
+    let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
+    if !is_order {
+        return json(&node.holdings());
     }
+    match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
+        Ok(body) => match serde_json::from_slice(&body) {
+            Ok(order) => json(&node.take_rejoin_order(order).await),
+            Err(_) => refusal(Code::BadQuery, "this is no order to join again"),
+        },
+        Err(error) => unread(&error, &error.to_string()),
+    }
+}
+
+/// The answer to a request whose body was not read.
+fn unread(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
+    with_status(error.status(), refusal(error.code(), message))
 }
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.
@@ -161,31 +169,35 @@ async fn take_order<C: NodeTypeConfig>(
         return answer;
     }
     let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
-    let body = match Limited::new(request.into_body(), largest).collect().await {
-        Ok(body) => body.to_bytes(),
-        Err(error) if error.is::<LengthLimitError>() => {
-            let message = "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
-            return with_status(StatusCode::PAYLOAD_TOO_LARGE, refusal(Code::Refused, message));
-        }
-        Err(error) => {
-            let message = format!("the request did not arrive whole: {error}");
-            return with_status(StatusCode::BAD_REQUEST, refusal(Code::NotProposed, &message));
-        }
-    };
     let outcome = match node.upgrade() {
-        Some(node) => match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-            None => judge(node.host(), node.raft(), node.replica.cluster_id(), &body).await,
-            Some(Ok(group)) => match node.groups().and_then(|groups| groups.replica(group)) {
-                Some(replica) => judge(node.host(), &replica.raft, replica.group_id, &body).await,
-                None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
-            },
-            Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
+        Some(node) => match node.read_body(request.into_body(), largest as u64).await {
+            Ok(body) => in_group(&node, group, &body).await,
+            // As an outcome, because followers of all releases understand that.
+            Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
+            Err(error @ BodyError::TooLarge { .. }) => {
+                let message =
+                    "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
+                return unread(&error, message);
+            }
+            Err(error) => return unread(&error, &error.to_string()),
         },
         None => Outcome::NotTaken("the node has ended".to_owned()),
     };
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
     *answer.body_mut() = postcard::to_stdvec(&outcome).unwrap_or_default().into();
     answer
+}
+
+/// Passes the order in `body` to the replica of `group`, or of the node's own group.
+async fn in_group<C: NodeTypeConfig>(node: &RaftNode<C>, group: Option<String>, body: &[u8]) -> Outcome {
+    match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
+        None => judge(node.host(), node.raft(), node.replica.cluster_id(), body).await,
+        Some(Ok(group)) => match node.groups().and_then(|groups| groups.replica(group)) {
+            Some(replica) => judge(node.host(), &replica.raft, replica.group_id, body).await,
+            None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
+        },
+        Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
+    }
 }
 
 /// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`, whose replica

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::{DefaultBodyLimit, Path as InPath, Query as InQuery, State as Held};
-use openraft_node::axum::http::StatusCode;
+use openraft_node::axum::http::{self, StatusCode};
+use openraft_node::axum::middleware::map_request_with_state;
 use openraft_node::axum::routing::{get, post};
 use openraft_node::axum::{Json, Router};
 use openraft_node::{Node, StartError};
@@ -149,6 +151,18 @@ async fn of_partition(
     database.answer(partition, request).await.map(Json).map_err(unavailable)
 }
 
+/// Lets the node read the body before an extractor does, which would wait for a silent client for ever.
+async fn with_whole_body(
+    Held(node): Held<Node<State>>,
+    request: http::Request<Body>,
+) -> Result<http::Request<Body>, Failure> {
+    let (head, body) = request.into_parts();
+    match node.raft_node().read_body(body, MAX_LOAD_BYTES as u64).await {
+        Ok(body) => Ok(http::Request::from_parts(head, body.into())),
+        Err(error) => Err((error.status(), error.to_string())),
+    }
+}
+
 fn router(node: Node<State>) -> Router {
     let routes = Router::new()
         .route("/load", post(load))
@@ -159,7 +173,8 @@ fn router(node: Node<State>) -> Router {
         .route("/partitions", get(partitions))
         .route("/rebalance", post(rebalance))
         .route("/partitions/{partition}", post(of_partition))
-        .layer(DefaultBodyLimit::max(MAX_LOAD_BYTES))
+        .layer(DefaultBodyLimit::disable())
+        .layer(map_request_with_state(node.clone(), with_whole_body))
         .with_state(Database { node, client: Client::default() });
     Router::new().nest("/graph/v1", routes)
 }

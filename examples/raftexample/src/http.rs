@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use openraft_node::api::Effect;
 use openraft_node::axum::Router;
+use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::State;
 use openraft_node::axum::http::header::ALLOW;
 use openraft_node::axum::http::{Method, StatusCode, Uri};
@@ -11,6 +12,9 @@ use openraft_node::{Consistency, Node, ReadError, WriteError};
 
 use crate::flags::parse_url;
 use crate::store::{Command, Store};
+
+/// The largest value, in bytes.
+const MAX_BODY_BYTES: u64 = 2 << 20;
 
 /// An error for the client: a status and a message.
 pub(crate) struct Failure(StatusCode, pub(crate) String);
@@ -58,7 +62,11 @@ pub(crate) fn router(node: Node<Store>) -> Router {
     Router::new().fallback(answer).with_state(node)
 }
 
-async fn answer(State(node): State<Node<Store>>, method: Method, uri: Uri, body: Bytes) -> Response {
+async fn answer(State(node): State<Node<Store>>, method: Method, uri: Uri, body: Body) -> Response {
+    let body = match node.raft_node().read_body(body, MAX_BODY_BYTES).await {
+        Ok(body) => body,
+        Err(error) => return Failure(error.status(), error.to_string()).into_response(),
+    };
     let answered = match method {
         Method::PUT => put(&node, &uri, body).await,
         Method::GET => get(&node, &uri).await,
@@ -78,8 +86,6 @@ fn done() -> Result<Response, Failure> {
 }
 
 async fn put(node: &Node<Store>, uri: &Uri, value: Bytes) -> Result<Response, Failure> {
-    // Copy the value, so that it does not keep the connection's whole buffer in memory.
-    let value = Bytes::copy_from_slice(&value);
     node.write(Command::Put { key: key_of(uri), value }).await?;
     done()
 }

@@ -21,6 +21,7 @@ use super::early::{self, Early};
 use super::network::Network;
 use super::{GroupParts, OfParts, Settings};
 use crate::arrival::{Arrival, Surroundings, Waiting};
+use crate::bodies::{self, Room};
 use crate::forward::Forwarder;
 use crate::host::{Host, Open, Phase, ServerTask};
 use crate::metrics::Counters;
@@ -285,6 +286,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             transfers: self.network.transfers.clone(),
             disk,
             forwarder: self.forwarder(),
+            room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
             versions: arriving.versions,
             rejoining: self.rejoining.clone(),
             removing: tokio::sync::Mutex::new(()),

@@ -33,4 +33,6 @@ mod shared;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod teach;
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod uploads;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod waiting;

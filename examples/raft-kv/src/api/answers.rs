@@ -8,8 +8,9 @@ use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use openraft_node::api::{Code, Effect};
-use openraft_node::{Consistency as Freshness, HumanTime, Node, ReadError, WriteError};
+use openraft_node::{BodyError, Consistency as Freshness, HumanTime, Node, ReadError, WriteError};
 
+use crate::limits::LimitError;
 use crate::state::KvState;
 use crate::wire::{Consistency, ErrorCode, NO_FORWARD_HEADER, SNAPSHOT_PATH};
 
@@ -86,6 +87,20 @@ const OPTIONS: [(&str, &str); 3] = [
 
 fn with_options(advice: String) -> String {
     OPTIONS.iter().fold(advice, |advice, (setting, option)| advice.replace(setting, option))
+}
+
+/// The error for a value that was not read.
+pub(super) fn body_error(error: BodyError) -> ApiError {
+    match error {
+        BodyError::TooLarge { size: Some(size), .. } => LimitError::ValueTooLarge(size).into(),
+        BodyError::TooLarge { limit, .. } => ApiError::new(
+            ErrorCode::ValueTooLarge,
+            format!("the value has more than the {limit} bytes that are allowed"),
+        ),
+        BodyError::Overloaded { reason } => ApiError::new(ErrorCode::Overloaded, with_options(reason)),
+        BodyError::TooSlow { .. } => ApiError::new(ErrorCode::NotProposed, error.to_string()),
+        error => ApiError::new(ErrorCode::BadBody, error.to_string()),
+    }
 }
 
 /// The error for a failed write. It says whether the write certainly had no effect, or its outcome is unknown.

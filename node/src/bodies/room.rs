@@ -1,0 +1,126 @@
+//! The memory of the bodies that are arriving: how much each holds, and which one makes room for another.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft_engine::Timestamp;
+use tokio::sync::oneshot;
+
+/// A body that has fallen behind the least rate by this much is ended if another one needs its memory.
+const MAKES_ROOM_BEHIND: Duration = Duration::from_secs(1);
+
+/// Takes bytes of the node's budget until the result is dropped, or says why it cannot.
+pub(super) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
+
+/// The memory for all bodies of a node.
+pub(crate) struct Room {
+    /// How many bytes they may hold together. A body that is alone may be larger; the excess is not taken from the budget.
+    share: u64,
+    holders: Mutex<Holders>,
+}
+
+#[derive(Default)]
+struct Holders {
+    last_number: u64,
+    by_number: BTreeMap<u64, Holder>,
+    /// The sum of their bytes.
+    bytes: u64,
+}
+
+struct Holder {
+    bytes: u64,
+    /// Until when the body has kept the least rate.
+    kept: Timestamp,
+    _reserved: Box<dyn Send>,
+    /// The body is ended when this is dropped.
+    stays: oneshot::Sender<()>,
+}
+
+impl Holders {
+    fn remove(&mut self, number: u64) -> Option<Holder> {
+        self.by_number.remove(&number).inspect(|holder| self.bytes -= holder.bytes)
+    }
+
+    /// Ends the body that is furthest behind, if that is far enough. Returns whether there was one.
+    fn end_slowest(&mut self, now: Timestamp) -> bool {
+        let slowest = self.by_number.iter().map(|(number, holder)| (holder.kept, *number)).min();
+        let behind = slowest.filter(|(kept, _)| now.since(*kept) >= MAKES_ROOM_BEHIND);
+        behind.and_then(|(_, number)| self.remove(number)).is_some()
+    }
+}
+
+impl Room {
+    pub(crate) fn new(share: u64) -> Self {
+        Self { share, holders: Mutex::default() }
+    }
+
+    fn holders(&self) -> MutexGuard<'_, Holders> {
+        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What one body holds. It is given back when this is dropped.
+pub(super) struct Upload<'a> {
+    room: &'a Room,
+    reserve: Reserve<'a>,
+    /// Its number among the holders, and the other end of [`Holder::stays`].
+    held: Option<(u64, oneshot::Receiver<()>)>,
+}
+
+impl<'a> Upload<'a> {
+    pub(super) fn new(room: &'a Room, reserve: Reserve<'a>) -> Self {
+        Self { room, reserve, held: None }
+    }
+
+    /// From now on the body holds `bytes` in all. It has kept the least rate until `kept`.
+    ///
+    /// # Errors
+    /// Why there is no room. Call [`release`](Self::release) then.
+    pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
+        let (share, mut holders) = (self.room.share, self.room.holders());
+        let earlier =
+            self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
+        while holders.bytes > 0 && holders.bytes + bytes > share {
+            if !holders.end_slowest(now) {
+                return Err(format!(
+                    "other requests that are still arriving take {} bytes of memory, and {share} are for all of them: try \
+                     again after a pause, or raise memory_budget_bytes",
+                    holders.bytes
+                ));
+            }
+        }
+        let reserved = (self.reserve)(bytes.min(share))?;
+        let (number, stays) = earlier.unwrap_or_else(|| {
+            let (stays, ended) = oneshot::channel();
+            holders.last_number += 1;
+            self.held = Some((holders.last_number, ended));
+            (holders.last_number, stays)
+        });
+        holders.bytes += bytes;
+        holders.by_number.insert(number, Holder { bytes, kept, _reserved: reserved, stays });
+        Ok(())
+    }
+
+    /// Gives back what the body holds.
+    pub(super) fn release(&mut self) {
+        if let Some((number, _)) = self.held.take() {
+            self.room.holders().remove(number);
+        }
+    }
+
+    /// Completes when another body has taken this one's memory.
+    pub(super) async fn must_make_room(&mut self) {
+        match &mut self.held {
+            Some((_, ended)) => drop(ended.await),
+            None => pending().await,
+        }
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
