@@ -162,6 +162,9 @@ impl Exchange {
             Connections::Shared => {
                 pool.http2_only(true);
                 pool.http2_keep_alive_interval(PING).http2_keep_alive_timeout(PING_TIMEOUT);
+                // An answer that crosses the reset of its request counts as an error of the node. By default, the 1,025th
+                // of a connection ends it for all callers.
+                pool.http2_max_local_error_reset_streams(None);
                 pool.http2_initial_stream_window_size(STREAM_WINDOW);
                 pool.http2_initial_connection_window_size(CONNECTION_WINDOW);
                 HttpVersion::Http2

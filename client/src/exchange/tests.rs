@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -31,6 +31,8 @@ impl Connect for Hosts {
                 sleep(5 * SECOND).await;
                 serve(far);
             }
+            "slow" => serve(line(far, |bytes| SECOND * bytes / (64 << 10), |_| Duration::ZERO)),
+            "late" => serve(line(far, |_| Duration::ZERO, |_| SECOND / 10)),
             "stopped" => drop(tokio::spawn(async move {
                 sleep(10 * MINUTE).await;
                 drop(far);
@@ -59,6 +61,27 @@ fn serve(stream: DuplexStream) {
         server.http2().initial_connection_window_size(8 << 20);
         let _ = server.serve_connection(TokioIo::new(stream), service_fn(answer)).await;
     });
+}
+
+/// How long a line takes for a piece of so many bytes.
+type Delay = fn(u32) -> Duration;
+
+/// The node's end of a line.
+fn line(client: DuplexStream, to_node: Delay, to_client: Delay) -> DuplexStream {
+    let (near, far) = duplex(32 << 10);
+    let (client, node) = (split(client), split(near));
+    for (mut from, mut to, delay) in [(client.0, node.1, to_node), (node.0, client.1, to_client)] {
+        tokio::spawn(async move {
+            let mut piece = [0; 16 << 10];
+            while let Ok(length @ 1..) = from.read(&mut piece).await {
+                sleep(delay(length as u32)).await;
+                if to.write_all(&piece[..length]).await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+    far
 }
 
 fn exchange(connections: Connections) -> Exchange {
@@ -129,4 +152,18 @@ async fn a_shared_connection_to_a_stopped_process_ends_within_five_seconds() {
 async fn a_node_that_runs_may_take_long_for_its_answer() {
     let late = Request::new(Method::POST, "/late");
     assert_eq!(exchange(Connections::Shared).ask("node:1", late, MINUTE).await.unwrap().body, "0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn answers_for_callers_that_have_given_up_cost_no_other_caller_its_answer() {
+    let exchange = exchange(Connections::Shared);
+    let patient = exchange.ask("late:1", Request::new(Method::POST, "/late"), MINUTE);
+    let impatient = async {
+        for _ in 0..20 {
+            sleep(SECOND).await;
+            let asked = (0..150).map(|_| exchange.ask("late:1", post(0), SECOND / 20));
+            assert!(futures::future::join_all(asked).await.iter().all(Result::is_err));
+        }
+    };
+    assert_eq!(tokio::join!(patient, impatient).0.unwrap().body, "0");
 }

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
@@ -24,6 +25,7 @@ use openraft_adapters::{
 use openraft_engine::{ClusterVersion, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tower_service::Service;
@@ -50,6 +52,14 @@ const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certific
 
 /// How many requests may be under way on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
+/// How many requests of such a connection may have been given up before the server has seen them, for example while it
+/// stalled. One more ends the connection for all its requests, because these still take memory.
+const MAX_GIVEN_UP: usize = 8 * MAX_STREAMS as usize;
+
+/// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks, and how many times.
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PROBES: u32 = 3;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of an answer of this crate, or of the application.
@@ -120,7 +130,8 @@ pub(super) async fn run<C, S, B>(
     B::Error: Into<BoxError>,
 {
     let Ok(remote) = stream.peer_addr() else { return };
-    let _ = stream.set_nodelay(true);
+    // If this fails, the connection still works.
+    let _ = prepare(&stream);
     let stream = match &node.tls {
         None => Connection::plain(stream),
         Some(tls) => match accept(tls, stream, remote, &node, &place).await {
@@ -140,6 +151,13 @@ pub(super) async fn run<C, S, B>(
     let (limits, phase, of_requests) = (node.limits.clone(), node.phase.clone(), origin.clone());
     let handler = move |request| handle(request, node.clone(), app.clone(), of_requests.clone()).boxed();
     in_one_task(stream, Box::new(handler), limits, phase, origin).await;
+}
+
+/// Without probes, TCP never notices that the machine at the other end has gone.
+fn prepare(stream: &TcpStream) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES);
+    SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
 /// Runs the connection and its short requests. Nothing here is generic, so hyper's server is compiled once for all applications.
@@ -251,6 +269,7 @@ fn builder(limits: &ServerLimits, requests: Requests) -> auto::Builder<Requests>
         .initial_stream_window_size(limits.stream_window)
         .initial_connection_window_size(limits.connection_window)
         .max_frame_size(HTTP2_FRAME_BYTES)
+        .max_pending_accept_reset_streams(MAX_GIVEN_UP)
         .max_concurrent_streams(MAX_STREAMS);
     builder
 }

@@ -59,3 +59,41 @@ async fn uploads_that_fall_silent_on_every_node_stop_no_write() {
     drop(silent);
     end(nodes).await;
 }
+
+/// A frame of HTTP/2.
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+#[tokio::test]
+async fn requests_that_were_given_up_while_the_node_stalled_do_not_end_their_connection() {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GO_AWAY: u8 = 7;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1)).start().await.unwrap();
+    // The flags end the headers and the stream. The payload is `GET http://node/node/v1/health`.
+    let get = |stream| frame(HEADERS, 5, stream, b"\x82\x86\x01\x04node\x04\x0f/node/v1/health");
+    let mut sent = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, b"")[..]].concat();
+    let last = 2_001;
+    for stream in (1..last).step_by(2) {
+        sent.extend([get(stream), frame(RESET, 0, stream, &8_u32.to_be_bytes())].concat());
+    }
+    sent.extend(get(last));
+    // The node finds all of it at once, as after a stall.
+    let mut connection = TcpStream::connect(node.address()).await.unwrap();
+    connection.write_all(&sent).await.unwrap();
+    loop {
+        let mut head = [0; 9];
+        connection.read_exact(&mut head).await.unwrap();
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        connection.read_exact(&mut payload).await.unwrap();
+        assert_ne!(head[3], GO_AWAY, "{}", String::from_utf8_lossy(&payload));
+        if head[3] == HEADERS && head[5..] == last.to_be_bytes() {
+            break;
+        }
+    }
+    drop(connection);
+    end([node]).await;
+}
