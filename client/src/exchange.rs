@@ -4,6 +4,7 @@
 //! twice.
 
 mod connect;
+mod liveness;
 mod runtime;
 #[cfg(test)]
 mod tests;
@@ -35,10 +36,8 @@ const MAX_ANSWER_BYTES: usize = 64 << 20;
 /// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request that is sent in
 /// that moment has an unknown outcome.
 const IDLE: Duration = Duration::from_secs(15);
-/// How often a node must show that it still answers on the connection, and how long this may take. After that, the
-/// connection is closed, and the next request tries another one.
-const PING: Duration = Duration::from_secs(1);
-const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// A late answer to a ping ends no connection: `liveness` decides that.
+const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// How much of one large answer, and of all answers together, may arrive before it was read, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
@@ -161,7 +160,8 @@ impl Exchange {
         let version = match connections {
             Connections::Shared => {
                 pool.http2_only(true);
-                pool.http2_keep_alive_interval(PING).http2_keep_alive_timeout(PING_TIMEOUT);
+                pool.http2_keep_alive_interval(liveness::PING_AFTER).http2_keep_alive_timeout(PING_TIMEOUT);
+                pool.http2_keep_alive_while_idle(true);
                 // An answer that crosses the reset of its request counts as an error of the node. By default, the 1,025th
                 // of a connection ends it for all callers.
                 pool.http2_max_local_error_reset_streams(None);
@@ -175,7 +175,7 @@ impl Exchange {
                 HttpVersion::Http1
             }
         };
-        let pool = Arc::new(pool.build(Connector { connect, version }));
+        let pool = Arc::new(pool.build(Connector { connect, version, env: env.clone() }));
         Self { pool, env, token: None, max_answer_bytes: MAX_ANSWER_BYTES }
     }
 

@@ -12,9 +12,12 @@ use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use openraft_adapters::Env;
 use openraft_network_http::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service;
+
+use super::liveness::Watched;
 
 /// The bytes of a connection, in both directions.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -53,6 +56,7 @@ impl Connect for Dialer {
 pub(super) struct Connector {
     pub(super) connect: Arc<dyn Connect>,
     pub(super) version: HttpVersion,
+    pub(super) env: Env,
 }
 
 impl Service<Uri> for Connector {
@@ -65,10 +69,15 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self { connect, version } = self.clone();
+        let Self { connect, version, env } = self.clone();
         async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
-            Ok(Opened(TokioIo::new(connect.connect(address, version).await?)))
+            let mut stream = connect.connect(address, version).await?;
+            // HTTP/1.1 has no pings, so a node that works on an answer is silent.
+            if version == HttpVersion::Http2 {
+                stream = Box::new(Watched::new(stream, env));
+            }
+            Ok(Opened(TokioIo::new(stream)))
         }
         .boxed()
     }

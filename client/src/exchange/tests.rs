@@ -155,6 +155,14 @@ async fn a_node_that_runs_may_take_long_for_its_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_request_over_a_slow_line_is_answered() {
+    let exchange = exchange(Connections::Shared);
+    for bytes in [1, 1_000_000] {
+        assert_eq!(exchange.ask("slow:1", post(bytes), MINUTE).await.unwrap().body, bytes.to_string());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn answers_for_callers_that_have_given_up_cost_no_other_caller_its_answer() {
     let exchange = exchange(Connections::Shared);
     let patient = exchange.ask("late:1", Request::new(Method::POST, "/late"), MINUTE);
