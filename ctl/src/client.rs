@@ -204,7 +204,7 @@ impl Client {
             if left.is_zero() || (attempts > 0 && !has_time(sent, self.timeout, left)) {
                 return Err(self.out_of_time(unknown, last));
             }
-            let result = self.http.call(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;
+            let result = self.http.call_with_deadline(&target, &call, left.min(ATTEMPT_TIMEOUT)).await;
             attempts += 1;
             let answered = result.is_ok();
             last = match verdict::judge_sent(result, sent, unknown.as_deref()) {
@@ -394,6 +394,18 @@ mod tests {
         tokio::spawn(serve(listener, Router::new().route("/key", put(refuses_late))).into_future());
         let error = client.call(&Call::new(Method::PUT, "/key"), Repeat::Freely).await.unwrap_err();
         assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_node_is_told_how_long_the_attempt_may_take() {
+        use openraft_node::axum::{Router, serve};
+
+        let echo = async |headers: http::HeaderMap| headers["openraft-within-ms"].as_bytes().to_vec();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(vec![listener.local_addr().unwrap().to_string()], Duration::from_secs(600));
+        tokio::spawn(serve(listener, Router::new().fallback(echo)).into_future());
+        let told = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap().answer.body;
+        assert_eq!(told, ATTEMPT_TIMEOUT.as_millis().to_string());
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
+use openraft_client::api::WITHIN_HEADER;
 use openraft_client::exchange::{self, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use openraft_node::HumanTime;
 use openraft_node::adapters::Env;
@@ -125,7 +126,22 @@ impl Http {
 
     /// Sends `call` to `target` (`host:port`) and reads the whole answer, all within `within`.
     pub async fn call(&self, target: &str, call: &Call, within: Duration) -> Result<Answer, HttpError> {
-        match self.exchange.ask(target, call.request(), within).await {
+        self.ask(target, call.request(), within).await
+    }
+
+    /// Like [`call`](Self::call), and tells the node the time, so that it says before the end what it waits for.
+    pub(crate) async fn call_with_deadline(
+        &self,
+        target: &str,
+        call: &Call,
+        within: Duration,
+    ) -> Result<Answer, HttpError> {
+        let milliseconds = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        self.ask(target, call.request().header(WITHIN_HEADER, milliseconds.into()), within).await
+    }
+
+    async fn ask(&self, target: &str, request: Request, within: Duration) -> Result<Answer, HttpError> {
+        match self.exchange.ask(target, request, within).await {
             Ok(exchange::Answer { status, headers, body, .. }) => Ok(Answer { status, headers, body }),
             Err(error) => Err(HttpError::of(target, error)),
         }

@@ -199,13 +199,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
     fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
-        let within = Duration::from_millis(self.config().write_timeout_ms).as_secs_f64();
         let (code, reason) = (error.code(), error.into_reason());
         let (code, message) = match code {
             Code::NotProposed | Code::Overloaded => (
                 AdminErrorCode::NotProposed,
                 format!(
-                    "no leader accepted the request within {within} s: {reason}; nothing was changed, it is safe to try again"
+                    "no leader accepted the request in time: {reason}; nothing was changed, it is safe to try again"
                 ),
             ),
             Code::OutcomeUnknown => {

@@ -1,8 +1,6 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the other side, and
 //! `docs/clients.md` describes them for other languages.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri, header};
@@ -10,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use openraft_adapters::ClientSession;
-use openraft_client::api::{LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use openraft_client::api::{LEADER_HEADER, POSTCARD};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -159,10 +157,7 @@ async fn write<A: App>(
 ) -> Result<Response, AdminError> {
     let (node, form, session) = (served.node()?, Form::of(&headers), session(&uri)?);
     let command: A::Command = form.decode(&whole::<A>(&node, body).await?)?;
-    let within = headers.get(WITHIN_HEADER).and_then(|within| within.to_str().ok()?.parse().ok());
-    let written =
-        node.write_within(session, command, within.map_or(Duration::MAX, Duration::from_millis)).await;
-    let written = written.map_err(|error| write_failed(&node, error))?;
+    let written = node.write_in(session, command).await.map_err(|error| write_failed(&node, error))?;
     form.answer(&written.reply, node.leader_elsewhere()).map_err(|cause| {
         let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
         AdminError::new(AdminErrorCode::OutcomeUnknown, message)

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
+use openraft_adapters::Env;
 use openraft_client::api::{Code, ErrorBody, POSTCARD, TOKEN_CHALLENGE};
 use openraft_core::Raft;
 use openraft_engine::ClusterId;
@@ -18,6 +19,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 use tower_service::Service;
 
+use crate::deadline::{Deadline, InTime, in_time};
 use crate::forward::{Address, GROUP_QUERY, MAX_ADDRESS_BYTES, ORDER_PATH};
 use crate::holdings::HOLDINGS_PATH;
 use crate::host::Host;
@@ -36,6 +38,7 @@ const REST_WITHIN: Duration = Duration::from_secs(2);
 /// It does not keep the node alive.
 pub(crate) struct Served<C: NodeTypeConfig, S> {
     node: WeakNode<C>,
+    env: Env,
     /// The largest order that is read, with its address.
     largest: usize,
     token: Option<Token>,
@@ -46,7 +49,13 @@ impl<C: NodeTypeConfig, S> Served<C, S> {
     pub(crate) fn new(node: &RaftNode<C>, token: Option<Token>, rest: S) -> Self {
         let proposal = usize::try_from(node.config().max_proposal_bytes).unwrap_or(usize::MAX);
         let largest = proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES);
-        Self { node: node.downgrade(), largest: largest.saturating_add(MAX_ADDRESS_BYTES), token, rest }
+        Self {
+            node: node.downgrade(),
+            env: node.host().env.clone(),
+            largest: largest.saturating_add(MAX_ADDRESS_BYTES),
+            token,
+            rest,
+        }
     }
 }
 
@@ -54,6 +63,7 @@ impl<C: NodeTypeConfig, S: Clone> Clone for Served<C, S> {
     fn clone(&self) -> Self {
         Self {
             node: self.node.clone(),
+            env: self.env.clone(),
             largest: self.largest,
             token: self.token.clone(),
             rest: self.rest.clone(),
@@ -72,7 +82,7 @@ where
     type Error = Infallible;
     type Future = future::Either<
         BoxFuture<'static, Result<Answer<B>, Infallible>>,
-        MapOk<S::Future, fn(Response<B>) -> Answer<B>>,
+        MapOk<InTime<S::Future>, fn(Response<B>) -> Answer<B>>,
     >;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
@@ -90,7 +100,8 @@ where
             let answer = answer_member(self.node.clone(), request);
             future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
         } else {
-            future::Either::Right(self.rest.call(request).map_ok(|answer| answer.map(Either::Right)))
+            let answer = in_time(Deadline::of(request.headers(), &self.env), self.rest.call(request));
+            future::Either::Right(answer.map_ok(|answer| answer.map(Either::Right)))
         }
     }
 }

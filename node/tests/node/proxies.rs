@@ -110,19 +110,31 @@ async fn a_client_writes_without_its_session_when_the_cluster_at_its_addresses_h
 }
 
 #[tokio::test]
-async fn a_node_without_a_leader_refuses_a_write_within_the_time_that_its_client_names() {
+async fn a_node_without_a_leader_says_so_within_the_time_that_its_client_names() {
     let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
     let node = Node::<Words>::builder(1, dir.path()).cluster(list).serve_clients();
-    let node = node.config(|config| config.write_timeout_ms = 3_600_000).start().await.unwrap();
-    let mut stream = TcpStream::connect(node.address()).await.unwrap();
-    let request = "POST /node/v1/app/write HTTP/1.1\r\nhost: node\r\nconnection: close\r\nopenraft-within-ms: 100\r\n\
-                   content-length: 3\r\n\r\n\"a\"";
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    tokio::time::timeout(Duration::from_secs(120), stream.read_to_string(&mut answer))
-        .await
-        .unwrap()
-        .unwrap();
-    assert!(answer.contains("not_proposed"), "{answer}");
+    let node =
+        node.config(|config| (config.write_timeout_ms, config.read_timeout_ms) = (3_600_000, 3_600_000));
+    let node = node.start().await.unwrap();
+    for (path, body, code) in [
+        ("app/write", r#""a""#, "not_proposed"),
+        ("app/session", "", "not_proposed"),
+        ("app/read", "0", "not_ready"),
+        ("transfer-leader", "", "not_proposed"),
+    ] {
+        let mut stream = TcpStream::connect(node.address()).await.unwrap();
+        let request = format!(
+            "POST /node/v1/{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\nopenraft-within-ms: 100\r\n\
+             content-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        tokio::time::timeout(Duration::from_secs(120), stream.read_to_string(&mut answer))
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(answer.contains(code), "{path}: {answer}");
+    }
     end([node]).await;
 }

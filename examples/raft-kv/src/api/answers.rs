@@ -1,8 +1,6 @@
 //! Converts the node's errors into errors of the HTTP interface, and refuses requests that the client wants to send to
 //! the leader.
 
-use std::time::Duration;
-
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
@@ -105,13 +103,12 @@ pub(super) fn body_error(error: BodyError) -> ApiError {
 
 /// The error for a failed write. It says whether the write certainly had no effect, or its outcome is unknown.
 pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
-    let within = HumanTime(Duration::from_millis(node.raft_node().config().write_timeout_ms));
     let (code, reason) = (error.code(), error.into_reason());
     let (code, message) = match code {
         Code::NotProposed => (
             ErrorCode::NotProposed,
             format!(
-                "no leader took the request within {within}: {reason}; nothing was written, it is safe to try again"
+                "no leader took the request in time: {reason}; nothing was written, it is safe to try again"
             ),
         ),
         Code::Overloaded => (ErrorCode::Overloaded, with_options(reason)),
