@@ -8,7 +8,8 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
-use openraft_node::NodeStatus;
+use openraft_node::{HumanTime, NodeStatus};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::exit::Failure;
@@ -24,8 +25,12 @@ use crate::client::Client;
 
 /// Answers that come within this time are shown together, in the order of the endpoints.
 pub(crate) const TOGETHER: Duration = Duration::from_millis(300);
-/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may hang.
+/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may hang. `status`
+/// waits at least as long for the other endpoints when one has answered.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
+const REFUSES: &str = "shows no status";
+const SILENT: &str = "gave no answer";
 /// How often `--watch` shows the nodes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
@@ -56,7 +61,10 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         return watch(program, options).await;
     }
     let client = options.cluster.client()?;
-    let asked = client.endpoints().iter().map(|endpoint| node_status(&client, endpoint));
+    let (answered, patience) = (watch::Sender::new(false), ANSWER_WITHIN.max(options.cluster.timeout() / 5));
+    let asked = client.endpoints().iter();
+    let asked =
+        asked.map(|endpoint| unless_silent(endpoint, node_status(&client, endpoint), &answered, patience));
     let mut found = Vec::new();
     if options.output.json {
         found = join_all(asked).await;
@@ -71,11 +79,49 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         say(fitted(table::version(program, &found)))?;
     }
     if found.iter().all(|(_, status)| status.is_err()) {
-        return Err(Failure::error("no endpoint answers; are the nodes running, and is --endpoints right?"));
+        let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
+        return Err(Failure::error(match reasons.find(|reason| reason.contains(REFUSES)) {
+            Some(reason) => format!("no endpoint answers with its status; {reason}"),
+            None => "no endpoint answers; are the nodes running, and is --endpoints right?".to_owned(),
+        }));
     }
     one_cluster(&found)?;
     health::warn_of_groups(&client, &found).await;
     Ok(())
+}
+
+/// The result of `asked`, unless `patience` has passed since another endpoint has `answered`.
+async fn unless_silent(
+    endpoint: &str,
+    asked: impl Future<Output = Found>,
+    answered: &watch::Sender<bool>,
+    patience: Duration,
+) -> Found {
+    let silent = async {
+        let _ = answered.subscribe().wait_for(|answered| *answered).await;
+        sleep(patience).await;
+    };
+    let found = tokio::select! {
+        biased;
+        found = asked => found,
+        () = silent => {
+            let reason = format!("{endpoint} {SILENT} for {} after another node had", HumanTime(patience));
+            (endpoint.to_owned(), Err(reason))
+        }
+    };
+    if found.1.is_ok() {
+        answered.send_replace(true);
+    }
+    found
+}
+
+/// What the table shows as the role of an endpoint that has no status for this reason.
+pub(crate) fn role_without_status(reason: &str) -> &'static str {
+    match reason {
+        _ if reason.contains(REFUSES) => "refuses",
+        _ if reason.contains(SILENT) => "silent",
+        _ => "down",
+    }
 }
 
 /// Fails if the nodes that answer belong to different clusters.
@@ -119,7 +165,7 @@ fn no_twins(found: &[Found]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Shows the table every second. A node that does not answer within a second counts as down.
+/// Shows the table every second. A node that does not answer within a second counts as silent.
 async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure> {
     options.cluster.timeout_ms = options.cluster.timeout_ms.min(WATCH_EVERY.as_millis() as u64);
     let client = options.cluster.client()?;
@@ -147,7 +193,7 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
         Ok(Answer { status, body, .. }) if status.is_success() => serde_json::from_slice(&body)
             .map_err(|e| format!("the answer of {endpoint} is not understood: {e}")),
         Ok(Answer { status, body, .. }) => {
-            Err(format!("{endpoint} shows no status: {}", ErrorBody::message_of(status, &body)))
+            Err(format!("{endpoint} {REFUSES}: {}", ErrorBody::message_of(status, &body)))
         }
         Err(error) => Err(error.to_string()),
     };
@@ -194,6 +240,43 @@ mod tests {
         };
         assert_eq!(one_cluster(&[leader("a", "b"), leader("b", "b")]), Ok(()));
         assert!(one_cluster(&[leader("a", "a"), leader("b", "b")]).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_hangs_is_waited_for_only_shortly_after_the_first_status() {
+        let (answered, began) = (watch::Sender::new(false), tokio::time::Instant::now());
+        let after = |seconds, status| {
+            let asked = sleep(Duration::from_secs(seconds)).map(|()| (String::new(), status));
+            unless_silent("a:1", asked, &answered, ANSWER_WITHIN)
+        };
+        let status = || Ok(NodeStatus::default());
+        let found = join_all([
+            after(0, Err(String::new())),
+            after(5, status()),
+            after(6, status()),
+            after(60, status()),
+        ])
+        .await;
+        let roles = found.iter().map(|(_, status)| status.as_ref().err().map(|why| role_without_status(why)));
+        assert!(roles.eq([Some("down"), None, None, Some("silent")]));
+        assert_eq!(began.elapsed().as_secs(), 7);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_wants_its_token_or_says_nothing_is_not_called_down() {
+        use openraft_node::axum::{Router, serve};
+
+        let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (refuses, hangs) = (bind().await, bind().await);
+        let [refusing, hanging] =
+            [&refuses, &hangs].map(|listener| listener.local_addr().unwrap().to_string());
+        let refusal = (http::StatusCode::UNAUTHORIZED, r#"{"code": "unauthorized", "message": "no token"}"#);
+        tokio::spawn(serve(refuses, Router::new().fallback(refusal)).into_future());
+        for (endpoint, seconds, role) in [(refusing, 60, " refuses "), (hanging, 2, " silent ")] {
+            let client = Client::new(vec![endpoint.clone()], Duration::from_secs(seconds));
+            let table = Table::default().lines(&[node_status(&client, &endpoint).await]);
+            assert!(table.contains(role), "{table}");
+        }
     }
 
     #[tokio::test]

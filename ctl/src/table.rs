@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::spoken::COLUMNS;
+use crate::status::role_without_status;
 use openraft_node::NodeStatus;
 
 /// The order must stay the same, because scripts select columns by their number.
@@ -44,10 +45,13 @@ impl Table {
 
 fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {
     let index = |index: Option<u64>| index.map_or("-".to_owned(), |i| i.to_string());
-    let Ok(s) = status else {
-        let mut row = HEADINGS.map(|_| "-".to_owned());
-        (row[2], row[9]) = ("down".to_owned(), endpoint.clone());
-        return row;
+    let s = match status {
+        Ok(status) => status,
+        Err(reason) => {
+            let mut row = HEADINGS.map(|_| "-".to_owned());
+            (row[2], row[9]) = (role_without_status(reason).to_owned(), endpoint.clone());
+            return row;
+        }
     };
     [
         s.id.to_string(),
