@@ -10,6 +10,8 @@ use subtle::{Choice, ConstantTimeEq};
 
 /// A shorter token could be guessed.
 const MIN_CHARACTERS: usize = 20;
+/// What comes before the token in the header. Its case does not matter (RFC 9110, 11.1).
+const SCHEME: &str = "Bearer ";
 
 /// A secret that a node shares with its clients and operators. Each request must have it in the header
 /// `Authorization: Bearer TOKEN`.
@@ -56,8 +58,10 @@ impl Token {
     /// token is right.
     pub fn is_in(&self, headers: &HeaderMap) -> bool {
         let Some(given) = headers.get(AUTHORIZATION) else { return false };
-        let found = |found: Choice, token: &HeaderValue| found | token.as_bytes().ct_eq(given.as_bytes());
-        self.0.iter().fold(Choice::from(0), found).into()
+        let Some((scheme, given)) = given.as_bytes().split_at_checked(SCHEME.len()) else { return false };
+        let found =
+            |found: Choice, token: &HeaderValue| found | token.as_bytes()[SCHEME.len()..].ct_eq(given);
+        scheme.eq_ignore_ascii_case(SCHEME.as_bytes()) && self.0.iter().fold(Choice::from(0), found).into()
     }
 }
 
@@ -70,7 +74,7 @@ fn header(token: &str) -> Result<HeaderValue, String> {
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
         return Err("contains a token with characters other than letters, digits and -._~+/=".to_owned());
     }
-    let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|error| error.to_string())?;
+    let mut value = HeaderValue::from_str(&format!("{SCHEME}{token}")).map_err(|error| error.to_string())?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -97,6 +101,8 @@ mod tests {
         let token = Token::parse(&format!("{OLD}\r\n\n {NEW}\n")).unwrap();
         assert!(token.is_in(&sent(&format!("Bearer {OLD}"))));
         assert!(token.is_in(&sent(&format!("Bearer {NEW}"))));
+        assert!(token.is_in(&sent(&format!("bearer {NEW}"))));
+        assert!(!token.is_in(&sent(&format!("Digest {NEW}"))));
         assert_eq!(token.authorization(), format!("Bearer {OLD}"));
     }
 

@@ -146,8 +146,9 @@ async fn answer_member<C: NodeTypeConfig>(
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let is_order = request.uri().path() == REJOIN_PATH;
-    if request.method() != if is_order { Method::POST } else { Method::GET } {
-        return refusal(Code::MethodNotAllowed, "only other nodes use this path");
+    let method = if is_order { "POST" } else { "GET" };
+    if request.method() != method {
+        return only_for_nodes(method);
     }
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
     if !is_order {
@@ -162,6 +163,13 @@ async fn answer_member<C: NodeTypeConfig>(
     }
 }
 
+/// The answer to another method than `allowed`, on a path between nodes.
+fn only_for_nodes(allowed: &'static str) -> Response<Full<Bytes>> {
+    let mut answer = refusal(Code::MethodNotAllowed, "only other nodes use this path");
+    answer.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    answer
+}
+
 /// The answer to a request whose body was not read.
 fn unread(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
     with_status(error.status(), refusal(error.code(), message))
@@ -173,11 +181,8 @@ async fn take_order<C: NodeTypeConfig>(
     largest: usize,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::default());
     if request.method() != Method::POST {
-        *answer.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-        answer.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-        return answer;
+        return only_for_nodes("POST");
     }
     let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
     let outcome = match node.upgrade() {
@@ -194,8 +199,8 @@ async fn take_order<C: NodeTypeConfig>(
         },
         None => Outcome::NotTaken("the node has ended".to_owned()),
     };
+    let mut answer = Response::new(postcard::to_stdvec(&outcome).unwrap_or_default().into());
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
-    *answer.body_mut() = postcard::to_stdvec(&outcome).unwrap_or_default().into();
     answer
 }
 

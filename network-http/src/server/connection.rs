@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
-use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Limited};
@@ -397,6 +397,9 @@ async fn serve_peer<C: RaftTypeConfig>(
         Err((status, words)) => (status, FrameBody::fixed(Bytes::from(words))),
     };
     let mut response = Response::builder().status(status).header(VERSION_HEADER, WIRE_VERSION);
+    if status == StatusCode::METHOD_NOT_ALLOWED {
+        response = response.header(ALLOW, "POST");
+    }
     if resumes {
         response = response.header(RESUME_HEADER, 1);
     }

@@ -107,3 +107,23 @@ async fn the_status_holds_what_the_application_adds() {
     assert_eq!((&status["words"], &status["id"]), (&1.into(), &1.into()));
     end(vec![node]).await;
 }
+
+#[tokio::test]
+async fn a_path_between_nodes_names_the_method_that_it_allows() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let dir = tempfile::tempdir().unwrap();
+    let (_, address, listener) = listeners(1).remove(0);
+    let node = Node::<Words>::builder(1, dir.path()).cluster([(1, address)]);
+    let node = node.listener(tokio_listener(listener)).start().await.unwrap();
+    for (path, allowed) in [("/raft/form", "POST"), ("/node/v1/order", "POST"), ("/node/v1/holdings", "GET")]
+    {
+        let mut stream = tokio::net::TcpStream::connect(node.address()).await.unwrap();
+        let request = format!("DELETE {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.contains(" 405 ") && answer.contains(&format!("allow: {allowed}")), "{answer}");
+    }
+    end([node]).await;
+}

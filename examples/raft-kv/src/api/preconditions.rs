@@ -19,7 +19,7 @@ enum Tags {
 }
 
 impl Tags {
-    /// `weak` says whether weak tags, `W/"…"`, count. They count only for reads.
+    /// `weak` says whether weak tags, `W/"…"`, count. They count only in `If-None-Match`.
     fn of(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Option<Self> {
         let mut found = None;
         for value in headers.get_all(name) {
@@ -53,9 +53,9 @@ pub(super) struct Preconditions {
 }
 
 impl Preconditions {
-    /// The conditions of a request. `weak` is true for a read, and false for a write.
-    pub(super) fn of(headers: &HeaderMap, weak: bool) -> Self {
-        Self { one_of: Tags::of(headers, &IF_MATCH, false), none_of: Tags::of(headers, &IF_NONE_MATCH, weak) }
+    /// The conditions of a request.
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        Self { one_of: Tags::of(headers, &IF_MATCH, false), none_of: Tags::of(headers, &IF_NONE_MATCH, true) }
     }
 
     pub(super) fn is_none(&self) -> bool {
@@ -94,10 +94,7 @@ impl Preconditions {
         Err(failed(
             key,
             version,
-            match version {
-                NO_VERSION => "If-Match asks for one",
-                _ => "If-Match asks for another; a GET without If-Match gives what the key has now",
-            },
+            "If-Match asks for another; a GET without If-Match gives what the key has now",
         ))
     }
 }
@@ -129,11 +126,12 @@ mod tests {
             (&IF_MATCH, "\"abc\"", vec![], vec![0, 5]),
             (&IF_NONE_MATCH, "*", vec![0], vec![1, 9]),
             (&IF_NONE_MATCH, "\"5\"", vec![0, 4], vec![5]),
+            (&IF_NONE_MATCH, "W/\"5\"", vec![0, 4], vec![5]),
             (&IF_NONE_MATCH, "\"abc\"", vec![0, 5], vec![]),
         ];
         for (name, value, holds, fails) in table {
             let headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from_static(value))]);
-            let conditions = Preconditions::of(&headers, false);
+            let conditions = Preconditions::of(&headers);
             assert!(
                 holds.iter().all(|version| conditions.check_write("k", *version).is_ok()),
                 "{name}: {value}"
@@ -143,6 +141,6 @@ mod tests {
                 "{name}: {value}"
             );
         }
-        assert!(Preconditions::of(&HeaderMap::new(), false).is_none());
+        assert!(Preconditions::of(&HeaderMap::new()).is_none());
     }
 }

@@ -109,6 +109,8 @@ fn a_request_may_state_its_condition_as_http_does() {
     assert!(why.contains("a GET without If-Match") && !why.contains("changed"), "{why}");
     assert_eq!(ask("DELETE", "if-match: *", b"").status, 200);
     assert_eq!(ask("DELETE", "if-match: *", b"").status, 412);
+    ask("PUT", "content-range: bytes 6-9/10", b"6789").error(400, "bad_body");
+    ask("GET", "if-match: *", b"").error(404, "not_found");
     assert_eq!(ask("GET", "x: y", b"").status, 404);
     // A client that waits for leave to send its value is refused before.
     let mut stream = TcpStream::connect(cluster.address(other)).unwrap();
