@@ -1,12 +1,12 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the other side, and
 //! `docs/clients.md` describes them for other languages.
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use axum::{Json, Router};
 use openraft_adapters::ClientSession;
 use openraft_client::api::{LEADER_HEADER, POSTCARD};
 use serde::de::DeserializeOwned;
@@ -78,7 +78,8 @@ impl Form {
     fn answer(self, value: &impl Serialize, leader: Option<String>) -> Result<Response, String> {
         let mut answer = match self {
             Self::Json => {
-                Json(serde_json::to_value(value).map_err(|error| error.to_string())?).into_response()
+                let encoded = serde_json::to_vec(value).map_err(|error| error.to_string())?;
+                ([(header::CONTENT_TYPE, "application/json")], encoded).into_response()
             }
             Self::Postcard => {
                 let encoded = postcard::to_stdvec(value).map_err(|error| error.to_string())?;
@@ -212,4 +213,19 @@ where
     form.answer(&answer, node.leader_elsewhere()).map_err(|cause| {
         AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn numbers_travel_in_json_without_a_change() {
+        let answer = Form::Json.answer(&(u128::MAX, 0.1_f32), None).unwrap();
+        let body = axum::body::to_bytes(answer.into_body(), 100).await.unwrap();
+        assert_eq!(body, format!("[{},0.1]", u128::MAX));
+        for number in (1..=1_000).map(|divisor| 1.0 / f64::from(divisor)) {
+            assert_eq!(Form::Json.decode::<f64>(&serde_json::to_vec(&number).unwrap()), Ok(number));
+        }
+    }
 }
