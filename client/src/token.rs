@@ -6,12 +6,15 @@ use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderValue};
+use openraft_network_http::read_small_file;
 use subtle::{Choice, ConstantTimeEq};
 
 /// A shorter token could be guessed.
 const MIN_CHARACTERS: usize = 20;
 /// What comes before the token in the header. Its case does not matter (RFC 9110, 11.1).
 const SCHEME: &str = "Bearer ";
+/// The limit for the file.
+const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// A secret that a node shares with its clients and operators. Each request must have it in the header
 /// `Authorization: Bearer TOKEN`.
@@ -31,13 +34,13 @@ impl Token {
     /// some time: the first is sent, and all are accepted.
     ///
     /// # Errors
-    /// If the file cannot be read or has no token, or if a token is shorter than 20 characters or has other characters than
-    /// letters, digits and `-._~+/=`.
+    /// If the file cannot be read, is larger than 64 KiB or has no token, or if a token is shorter than 20 characters or has
+    /// other characters than letters, digits and `-._~+/=`.
     pub fn open(file: impl AsRef<Path>) -> Result<Self, TokenError> {
         let file = file.as_ref();
-        let text = std::fs::read_to_string(file)
-            .map_err(|error| TokenError(format!("{} cannot be read: {error}", file.display())))?;
-        Self::parse(&text).map_err(|reason| TokenError(format!("{} {reason}", file.display())))
+        let bytes = read_small_file(file, MAX_FILE_BYTES).map_err(TokenError)?;
+        Self::parse(&String::from_utf8_lossy(&bytes))
+            .map_err(|reason| TokenError(format!("{} {reason}", file.display())))
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -127,6 +130,12 @@ mod tests {
             let error = Token::parse(text).unwrap_err();
             assert!(error.contains(words), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        let error = Token::open("/dev/zero").unwrap_err().to_string();
+        assert!(error.contains("larger than the limit of 64 KiB"), "{error}");
     }
 
     #[test]

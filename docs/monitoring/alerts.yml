@@ -56,6 +56,14 @@ groups:
         expr: increase(raft_repaired_entries_total[1d]) > 0
         annotations:
           summary: "the disk of {{ $labels.instance }} had damaged entries of the log"
+      - alert: RaftCertificateExpires
+        expr: raft_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        annotations:
+          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+      - alert: RaftCertificateExpiresToday
+        expr: raft_certificate_expiry_timestamp_seconds - time() < 86400
+        annotations:
+          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends within a day, or has ended"
       - alert: RaftStateDiffers
         expr: raft_state_differs == 1
         annotations:

@@ -21,12 +21,13 @@ use crate::frame::{self, Frame, FrameDecoder, FrameError, Kind};
 use crate::handshake;
 use crate::repair::{self, RepairRequest, Wanted};
 use crate::snapshot_content::{Part, SnapshotContent};
+use crate::tls::Validity;
 use crate::wire::{
     self, FIRST_GROUP, Hello, HelloReply, SnapshotEnd, SnapshotReady, WIRE_VERSION, WireError,
 };
 
 /// The decoders of this crate.
-pub const DECODERS: &[Decoder] = &[FRAMES, PAYLOADS, ADMISSION, SNAPSHOT_CONTENT];
+pub const DECODERS: &[Decoder] = &[FRAMES, PAYLOADS, ADMISSION, SNAPSHOT_CONTENT, CERTIFICATE_DATES];
 
 /// The largest payload that the decoder of frames accepts in these tests.
 const FRAME_LIMIT: u32 = 4 * 1024;
@@ -69,6 +70,27 @@ fn frames(input: &[u8]) -> Result<Vec<u8>, String> {
     }
     if decoder.is_between_frames() { Ok(out) } else { Err(FrameError::Truncated.to_string()) }
 }
+
+const CERTIFICATE_DATES: Decoder = Decoder {
+    name: "certificate_dates",
+    // There is no encoder, so the input itself is the result.
+    decode: |input| Validity::of(input).map(|_| input.to_vec()).ok_or_else(|| "no certificate".to_owned()),
+    seeds: || {
+        let value = |tag: u8, content: &[u8]| match content.len() as u8 {
+            length @ ..0x80 => [&[tag, length], content].concat(),
+            length => [&[tag, 0x81, length], content].concat(),
+        };
+        let dates = [value(0x17, b"260101000000Z"), value(0x18, b"20500228235959Z")].concat();
+        let version_1 =
+            [value(2, &[7]), value(0x30, &[0; 10]), value(0x30, &[0; 130]), value(0x30, &dates)].concat();
+        let version_3 = [value(0xa0, &value(2, &[2])), version_1.clone()].concat();
+        [version_1, version_3].map(|fields| value(0x30, &value(0x30, &fields))).to_vec()
+    },
+    guarded: false,
+    cut: Cut::Refused,
+    memory_base: 64,
+    memory_per_byte: 1,
+};
 
 const PAYLOADS: Decoder = Decoder {
     name: "payloads",

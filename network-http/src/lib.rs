@@ -11,7 +11,7 @@
 //! - `transfers`: the limits for snapshots, and how far each of them is.
 //! - `client`: [`HttpNetwork`], and the three connections to each peer.
 //! - `server`: [`serve`], and one task for each stream of a peer.
-//! - `tls`: [`Tls`], the certificates of both sides.
+//! - `tls`: [`Tls`], the certificates of both sides. `small_file` reads such files, up to a limit.
 //! - `gather`: writes the frames of a connection to its socket together.
 //! - [`HttpOptions`] and [`ServerLimits`]: every time and size that can be set.
 //!
@@ -69,6 +69,7 @@ mod handshake;
 mod options;
 mod repair;
 mod server;
+mod small_file;
 mod snapshot_content;
 mod tls;
 mod traffic;
@@ -79,7 +80,9 @@ mod wire;
 pub use client::{Dialer, Dns, HttpNetwork, PeerAddress, Resolver, Troubles, innermost};
 pub use options::{HttpOptions, ServerLimits};
 pub use server::{RaftSlot, ServerParts, serve, serve_with_tls};
-pub use tls::{Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};
+#[doc(hidden)]
+pub use small_file::read_small_file;
+pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};
 pub use traffic::{Distribution, LaneTraffic, PeerTraffic, Traffic};
 pub use transfers::{SnapshotLimits, SnapshotTotals, SnapshotTransfer, SnapshotTransfers};
 pub use wire::{KNOWN_VERSION_HEADER, WIRE_VERSION};

@@ -6,7 +6,7 @@ use openraft_adapters::{Env, FormationServer, IdentityStore, JoinServer, TaskHan
 use openraft_core::{Config, Fatal, LeadershipGuard};
 use openraft_engine::Timestamp;
 use openraft_multi::MultiRaft;
-use openraft_network_http::{SnapshotTransfers, Traffic, Troubles};
+use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
 use tokio::sync::{oneshot, watch};
 
 use crate::NodeTypeConfig;
@@ -31,6 +31,8 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     pub(crate) traffic: Traffic<u64>,
     /// What this node counts for its metrics.
     pub(crate) counters: Arc<Counters>,
+    /// Its certificates, whose ends the metrics show.
+    pub(crate) tls: Option<Tls>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
     /// What the node has written to its disk.

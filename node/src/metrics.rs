@@ -277,6 +277,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
         let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
         shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+        if let Some(tls) = &self.host().tls {
+            let ends = tls.certificate_ends().into_iter();
+            let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));
+            let help = "When a certificate in the node's chain ends, since 1970";
+            shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
+        }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let tasks = runtime.metrics().num_alive_tasks();
             shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);

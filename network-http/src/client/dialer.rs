@@ -31,6 +31,8 @@ pub struct Dialer {
     tls: Option<Tls>,
     within: Duration,
     handshake_within: Duration,
+    /// Whether the connections will speak HTTP/2.
+    http2: bool,
 }
 
 impl fmt::Debug for Dialer {
@@ -43,13 +45,25 @@ impl Dialer {
     /// Connects as `tls` says, or in plain text. The lookup of a name, each attempt to connect and the TLS handshake may each
     /// take as long as `within`.
     pub fn new(tls: Option<Tls>, within: Duration) -> Self {
-        Self { lookups: Arc::new(Lookups::new(Arc::new(Dns))), tls, within, handshake_within: within }
+        Self {
+            lookups: Arc::new(Lookups::new(Arc::new(Dns))),
+            tls,
+            within,
+            handshake_within: within,
+            http2: false,
+        }
     }
 
     /// Sets who finds the socket addresses of a node. By default, this is the name service of the system.
     #[must_use]
     pub fn with_resolver(self, resolver: Arc<dyn Resolver>) -> Self {
         Self { lookups: Arc::new(Lookups::new(resolver)), ..self }
+    }
+
+    /// Says that the connections will speak HTTP/2. The TLS handshake then offers it (ALPN), as proxies require.
+    #[must_use]
+    pub fn for_http2(self) -> Self {
+        Self { http2: true, ..self }
     }
 
     pub(crate) fn with_tls(self, tls: Tls) -> Self {
@@ -72,9 +86,10 @@ impl Dialer {
     /// The same. The error is the reason, as a sentence for an operator.
     pub(crate) async fn dial(&self, address: &str) -> Result<Connection, String> {
         let addresses = self.lookups.resolve(address, self.within).await?;
-        let connected =
-            Tls::dial(self.tls.as_ref(), address, self.handshake_within, || tcp(&addresses, self.within))
-                .await;
+        let connected = Tls::dial(self.tls.as_ref(), address, self.handshake_within, self.http2, || {
+            tcp(&addresses, self.within)
+        })
+        .await;
         connected.map_err(|error| {
             self.lookups.failed(address);
             match error {

@@ -75,7 +75,7 @@ impl PlainRequest<'_> {
         let mut open = match connections.and_then(|connections| connections.take(address)) {
             Some(unused) => unused,
             None => {
-                let stream = dialer.dial(address).await;
+                let stream = dialer.for_http2().dial(address).await;
                 let stream = stream.map_err(|reason| NetworkError::unreachable_because(target, reason))?;
                 let (sender, connection) = connect::http2(target, stream, options, true).await?;
                 Unused { sender, _connection: connection }

@@ -1,10 +1,13 @@
 //! What an error of a handshake means, in words for an operator. Without I/O.
 
 use std::io;
-use std::time::Duration;
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+/// The keys that `ring` can sign with.
+pub(super) const KEYS: &str =
+    "use ECDSA with the curve P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 /// What is wrong with a certificate that does not pass. Continues "the certificate".
 pub(super) fn certificate(error: &Error) -> String {
@@ -35,13 +38,32 @@ pub(super) fn certificate(error: &Error) -> String {
         Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => {
             "may not be used for this: its extended key usage must name both server and client authentication".to_owned()
         }
+        Bad::UnsupportedSignatureAlgorithmContext { .. } | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!("has a signature that is not supported: sign with SHA-256 or SHA-384, and for the CA's key {KEYS}")
+        }
+        Bad::Other(other) => match other.0.downcast_ref::<webpki::Error>() {
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "is not of X.509 version 3: make it with an extension, such as subjectAltName".to_owned()
+            }
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "is that of a CA: make it with basicConstraints=CA:FALSE".to_owned()
+            }
+            Some(webpki::Error::EndEntityUsedAsCa) => {
+                "was signed by an intermediate certificate that lacks basicConstraints=CA:TRUE".to_owned()
+            }
+            _ => format!("is not valid: {other}"),
+        },
         error => format!("is not valid: {error}"),
     }
 }
 
-/// The time from `earlier` to `later`, in the largest unit that fits.
+/// The time from `earlier` to `later`.
 fn distance(later: UnixTime, earlier: UnixTime) -> String {
-    let seconds = Duration::from_secs(later.as_secs().saturating_sub(earlier.as_secs())).as_secs();
+    span(later.as_secs().saturating_sub(earlier.as_secs()))
+}
+
+/// A time, in the largest unit that fits.
+pub(super) fn span(seconds: u64) -> String {
     let (number, unit) = match seconds {
         0..120 => (seconds, "s"),
         120..7_200 => (seconds / 60, "minutes"),
@@ -64,6 +86,10 @@ pub(super) fn is_plain_text(error: &io::Error) -> bool {
 /// Why a handshake failed. `it` is the other side.
 pub(super) fn handshake(error: &io::Error) -> String {
     match of_tls(error) {
+        // The library does not say which link of the chain it was.
+        Some(error @ Error::InvalidCertificate(CertificateError::ExpiredContext { .. })) => {
+            format!("its certificate {}, or an intermediate one did", certificate(error))
+        }
         Some(error @ Error::InvalidCertificate(_)) => format!("its certificate {}", certificate(error)),
         Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
         Some(Error::AlertReceived(alert)) => alert_received(*alert),
@@ -90,6 +116,7 @@ fn alert_received(alert: AlertDescription) -> String {
         | Alert::CertificateRevoked
         | Alert::AccessDenied => "its log says why",
         Alert::UnsupportedCertificate => "its extended key usage does not name client authentication",
+        Alert::NoApplicationProtocol => return "it does not speak HTTP/2".to_owned(),
         Alert::ProtocolVersion => return "it does not speak TLS 1.3".to_owned(),
         alert => return format!("it refused the TLS handshake ({alert:?})"),
     };

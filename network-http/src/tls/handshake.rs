@@ -10,11 +10,14 @@ use openraft_engine::HumanTime;
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use super::authorities::Side;
+use super::credentials::Credentials;
 use super::names::Shown;
-use super::{Connection, Tls, TlsMode, explain};
+use super::trust::Accepted;
+use super::{Connection, HTTP2, Tls, TlsMode, explain};
 
 /// The first byte of a connection with TLS. No method of HTTP begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -64,16 +67,17 @@ impl Tls {
             Ok(1..) => return Ok(Connection::plain(stream)),
             _ => return Err(None),
         }
-        let accepted = TlsAcceptor::from(self.configs().server).accept(stream).into_fallible().await;
+        let credentials = self.in_use();
+        let accepted = TlsAcceptor::from(credentials.server.clone()).accept(stream).into_fallible().await;
         let stream = accepted.map_err(|(error, stream)| {
             explain::of_tls(&error).map(|_| Rejected { reason: explain::handshake(&error), stream })
         })?;
-        let shown = self.shown(stream.get_ref().1.peer_certificates());
-        Ok(Connection::encrypted(stream.into(), shown))
+        Ok(self.established(stream.into(), &credentials))
     }
 
     /// Connects to `address` by `tcp`, with TLS if `tls` is set and its mode says so. The handshake may take as long as
-    /// `within`. When this returns, the other side has accepted the certificate of this one.
+    /// `within`, and offers HTTP/2 if the connection will speak it. When this returns,
+    /// the other side has accepted the certificate of this one.
     ///
     /// # Errors
     /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent then.
@@ -81,13 +85,14 @@ impl Tls {
         tls: Option<&Self>,
         address: &str,
         within: Duration,
+        http2: bool,
         tcp: impl Fn() -> F,
     ) -> Result<Connection, DialError<E>> {
         let stream = tcp().await.map_err(DialError::Tcp)?;
         let Some(tls) = tls.filter(|tls| tls.mode != TlsMode::Accept) else {
             return Ok(Connection::plain(stream));
         };
-        let error = match timeout(within, tls.connect(stream, address)).await {
+        let error = match timeout(within, tls.connect(stream, address, http2)).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
             Err(_) => {
@@ -104,12 +109,11 @@ impl Tls {
         Err(DialError::Tls(explain::handshake(&error)))
     }
 
-    async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Connection> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?}: {error}")))?;
-        let mut stream = TlsConnector::from(self.configs().client).connect(name, stream).await?;
+    async fn connect(&self, stream: TcpStream, address: &str, http2: bool) -> io::Result<Connection> {
+        let credentials = self.in_use();
+        let connector = TlsConnector::from(credentials.client.clone());
+        let offered = if http2 { vec![HTTP2.to_vec()] } else { Vec::new() };
+        let mut stream = connector.with_alpn(offered).connect(server_name(address)?, stream).await?;
         // The server sends a ticket when it has accepted the certificate. Without this wait, a refusal would come when a
         // request is already on its way.
         poll_fn(|cx| match Pin::new(&mut stream).poll_fill_buf(cx) {
@@ -121,8 +125,22 @@ impl Tls {
             },
         })
         .await?;
-        let shown = self.shown(stream.get_ref().1.peer_certificates());
-        Ok(Connection::encrypted(stream.into(), shown))
+        Ok(self.established(stream.into(), &credentials))
+    }
+
+    /// The connection after a handshake with `credentials`.
+    fn established(&self, stream: TlsStream<TcpStream>, credentials: &Credentials) -> Connection {
+        let chain = stream.get_ref().1.peer_certificates();
+        let trust = chain.map(|chain| {
+            self.loaded.open.add(Accepted {
+                chain: chain.to_vec(),
+                side: if matches!(stream, TlsStream::Server(_)) { Side::Client } else { Side::Server },
+                by: credentials.authorities.clone(),
+                at: UnixTime::now(),
+            })
+        });
+        let shown = self.shown(chain);
+        Connection::encrypted(stream, shown, trust)
     }
 
     /// What the other side has shown, as far as it must be compared.
@@ -130,4 +148,12 @@ impl Tls {
         let own = chain.and_then(|chain| chain.first()).filter(|_| self.node_names);
         Shown(own.map(|certificate| certificate.clone().into_owned()))
     }
+}
+
+/// The name that the certificate of the server at `address` must have.
+pub(super) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    ServerName::try_from(host.to_owned())
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?}: {error}")))
 }

@@ -11,22 +11,27 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::names::Shown;
+use super::trust::{Half, Trust};
 use crate::gather::Gathering;
+
+type Stream = Gathering<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
 /// A connection to another program, with or without TLS.
 #[derive(Debug)]
 pub struct Connection {
-    stream: Gathering<Either<TcpStream, Box<TlsStream<TcpStream>>>>,
+    stream: Stream,
     shown: Option<Shown>,
+    /// `None` if the other side has shown no certificate.
+    trust: Option<Trust>,
 }
 
 impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
-        Self { stream: Gathering::new(Either::Left(stream)), shown: None }
+        Self { stream: Gathering::new(Either::Left(stream)), shown: None, trust: None }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<TcpStream>, shown: Shown) -> Self {
-        Self { stream: Gathering::new(Either::Right(Box::new(stream))), shown: Some(shown) }
+    pub(super) fn encrypted(stream: TlsStream<TcpStream>, shown: Shown, trust: Option<Trust>) -> Self {
+        Self { stream: Gathering::new(Either::Right(Box::new(stream))), shown: Some(shown), trust }
     }
 
     /// The TCP connection below.
@@ -41,6 +46,20 @@ impl Connection {
     pub(crate) fn shown(&self) -> Option<&Shown> {
         self.shown.as_ref()
     }
+
+    /// Polls `io`, unless the other side is no longer trusted.
+    fn poll_io<T>(
+        &mut self,
+        half: Half,
+        cx: &mut Context<'_>,
+        io: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let stream = Pin::new(&mut self.stream);
+        match &self.trust {
+            Some(trust) => trust.guard(half, cx, |cx| io(stream, cx)),
+            None => io(stream, cx),
+        }
+    }
 }
 
 impl AsyncRead for Connection {
@@ -49,19 +68,21 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf).map_err(|error| match error.kind() {
-            // The other process was killed, for example. The TLS library says more than an operator needs.
-            io::ErrorKind::UnexpectedEof => {
-                io::Error::new(error.kind(), "the other side ended the connection")
+        self.poll_io(Half::Read, cx, |stream, cx| stream.poll_read(cx, buf)).map_err(|error| {
+            match error.kind() {
+                // The other process was killed, for example. The TLS library says more than an operator needs.
+                io::ErrorKind::UnexpectedEof => {
+                    io::Error::new(error.kind(), "the other side ended the connection")
+                }
+                _ => error,
             }
-            _ => error,
         })
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        self.poll_io(Half::Write, cx, |stream, cx| stream.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -69,7 +90,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        self.poll_io(Half::Write, cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -77,11 +98,11 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.poll_io(Half::Write, cx, |stream, cx| stream.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.poll_io(Half::Write, cx, |stream, cx| stream.poll_shutdown(cx))
     }
 }
 

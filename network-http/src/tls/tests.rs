@@ -1,10 +1,20 @@
 //! Both sides of a handshake, with every wrong certificate.
 
+use std::time::Duration;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::version::TLS13;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use super::authorities::provider;
+use super::files::certificates;
+use super::renewal::LOOK_EVERY;
 use super::*;
+
+mod renewals;
+mod unusual;
 
 #[path = "../../tests/network/certificates.rs"]
 mod certificates;
@@ -27,13 +37,8 @@ fn open(files: Files) -> Tls {
 /// Like `open`, but does not look at the certificate.
 fn unchecked(files: Files) -> Tls {
     let files = TlsFiles::from(files);
-    let pem = |file: &Path| std::fs::read(file).unwrap();
-    let mut roots = RootCertStore::empty();
-    roots.add(certificates(&files.ca, &pem(&files.ca)).unwrap().remove(0)).unwrap();
-    let chain = certificates(&files.cert, &pem(&files.cert)).unwrap();
-    let key = PrivateKeyDer::from_pem_slice(&pem(&files.key)).unwrap();
-    let configs = configs(&files, chain, key, Arc::new(roots)).unwrap();
-    Tls::of(files, Contents::Unreadable, configs)
+    let credentials = Credentials::new(&files, Contents::read(&files).unwrap()).unwrap();
+    Tls::of(files, credentials)
 }
 
 /// A client that trusts the CA and shows nothing.
@@ -52,7 +57,7 @@ async fn shake_hands(server: &Tls, client: &Tls) -> (Option<String>, Option<Stri
         let (stream, _) = listener.accept().await.unwrap();
         server.accept(stream).await
     };
-    let dialing = Tls::dial(Some(client), &address, LONG, || TcpStream::connect(&address));
+    let dialing = Tls::dial(Some(client), &address, LONG, false, || TcpStream::connect(&address));
     let (accepted, dialed) = tokio::join!(accepting, dialing);
     let dialed = dialed.map_err(|error| match error {
         DialError::Tcp(error) => error.to_string(),
@@ -110,7 +115,7 @@ async fn a_client_without_a_certificate_is_refused() {
     let ca = Ca::new();
     let server = open(ca.sign("server", &[HOST]));
     let client = open(ca.sign("client", &[]));
-    lock(&client.loaded.configs).client = without_certificate(&ca);
+    Arc::make_mut(&mut lock(&client.loaded.in_use)).client = without_certificate(&ca);
     let (of_client, of_server) = shake_hands(&server, &client).await;
     assert_eq!(of_client.as_deref(), Some("it shows no certificate"));
     assert_eq!(of_server.as_deref(), Some("it requires a certificate, and none was shown"));
@@ -185,17 +190,35 @@ async fn a_server_looks_at_its_files_by_itself() {
     let ca = Ca::new();
     let files = ca.sign("server", &[HOST]);
     let server = open(files.clone());
-    let before = server.configs().server;
+    let before = server.in_use();
     let renewed = ca.sign("renewed", &[HOST]);
     std::fs::copy(renewed.key, files.key).unwrap();
     std::fs::copy(renewed.cert, files.cert).unwrap();
     let changed = async {
-        while Arc::ptr_eq(&before, &server.configs().server) {
+        while Arc::ptr_eq(&before, &server.in_use()) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
     tokio::select! {
         () = server.clone().keep_loaded() => {}
         () = changed => {}
+    }
+}
+
+#[tokio::test]
+async fn http2_is_offered_only_for_a_connection_that_will_speak_it() {
+    let ca = Ca::new();
+    let (server, client) = (open(ca.sign("server", &[HOST])), open(ca.sign("client", &[])));
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let dialer = crate::Dialer::new(Some(client), LONG);
+    for (dialer, expected) in [(dialer.clone(), None), (dialer.for_http2(), Some(HTTP2))] {
+        let accepting = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            tokio_rustls::TlsAcceptor::from(server.in_use().server.clone()).accept(stream).await.unwrap()
+        };
+        let (accepted, dialed) = tokio::join!(accepting, dialer.connect(&address));
+        dialed.unwrap();
+        assert_eq!(accepted.get_ref().1.alpn_protocol(), expected);
     }
 }

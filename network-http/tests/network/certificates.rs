@@ -10,6 +10,8 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 pub(crate) struct Ca {
     pub(crate) dir: tempfile::TempDir,
     issuer: Issuer<'static, KeyPair>,
+    /// The certificates between those that it signs and the root, in PEM.
+    between: String,
 }
 
 /// The files of one certificate, with the CA that its owner trusts.
@@ -27,13 +29,26 @@ impl Ca {
     }
 
     pub(crate) fn named(name: &str) -> Self {
+        Self::changed(name, |_| {})
+    }
+
+    pub(crate) fn changed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut params = CertificateParams::new([]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let mut params = ca_params(name);
+        change(&mut params);
         let key = KeyPair::generate().unwrap();
         fs::write(dir.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { dir, issuer: Issuer::new(params, key) }
+        Self { dir, issuer: Issuer::new(params, key), between: String::new() }
+    }
+
+    /// A CA that this one has signed. The owners of its certificates trust this one.
+    pub(crate) fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let mut params = ca_params("between");
+        change(&mut params);
+        fs::copy(self.file(), dir.path().join("ca.pem")).unwrap();
+        let between = params.signed_by(&key, &self.issuer).unwrap().pem() + &self.between;
+        Self { dir, issuer: Issuer::new(params, key), between }
     }
 
     pub(crate) fn file(&self) -> PathBuf {
@@ -53,12 +68,18 @@ impl Ca {
         })
     }
 
-    fn sign_changed(&self, file: &str, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Files {
+    /// A certificate whose parameters `change` has changed.
+    pub(crate) fn sign_changed(
+        &self,
+        file: &str,
+        names: &[&str],
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Files {
         let mut params = params(names);
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        write(self.dir.path(), file, &certificate.pem(), &key, self.file())
+        write(self.dir.path(), file, &(certificate.pem() + &self.between), &key, self.file())
     }
 
     /// A certificate that signed itself. Its owner trusts this CA.
@@ -67,6 +88,13 @@ impl Ca {
         let certificate = params(names).self_signed(&key).unwrap();
         write(self.dir.path(), file, &certificate.pem(), &key, self.file())
     }
+}
+
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = params(&[]);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
 }
 
 fn params(names: &[&str]) -> CertificateParams {

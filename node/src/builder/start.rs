@@ -78,6 +78,7 @@ impl<C: NodeTypeConfig> Settings<C> {
         if let Some(tls) = &self.tls {
             let cluster = &identity.identity().cluster_name;
             tls.check_cluster_name(cluster).map_err(|error| StartError::Incomplete(error.to_string()))?;
+            tls.used_by_node(id, cluster, &addresses.advertised);
         }
         let mut starting = Starting {
             id,
@@ -283,6 +284,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             troubles: http.map(HttpNetwork::troubles),
             traffic: http.map(HttpNetwork::traffic).unwrap_or_default(),
             counters,
+            tls: self.settings.tls.clone(),
             transfers: self.network.transfers.clone(),
             disk,
             forwarder: self.forwarder(),

@@ -175,6 +175,17 @@ async fn a_node_passes_writes_on_with_its_token_and_says_if_the_leader_has_anoth
     end([second, first]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_keeps_its_certificate_if_a_renewal_lacks_its_address() {
+    let (dir, ca, mut kept) = (tempfile::tempdir().unwrap(), Ca::new(), None);
+    let (_, member) =
+        alone(dir.path(), |host| Some(kept.insert(open(ca.sign("one", &[host]))).clone())).await;
+    ca.sign("one", &["elsewhere.example"]);
+    // No error comes if the node has just looked by itself.
+    assert_ne!(kept.unwrap().reload(), Ok(true));
+    end([member]).await;
+}
+
 #[tokio::test]
 async fn a_cluster_whose_name_is_no_dns_name_cannot_bind_certificates_to_nodes() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());

@@ -6,9 +6,11 @@ use std::path::Path;
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
+use openraft_node::{Tls, TlsFiles};
 use tower_service::Service;
 
 use super::nodes::{Words, addresses, end, node, soon};
+use crate::certificates::Ca;
 
 /// All names of metrics in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
@@ -20,10 +22,14 @@ fn names(text: &str) -> BTreeSet<&str> {
 async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and_guide() {
     let dir = tempfile::tempdir().unwrap();
     let (list, mut nodes) = (addresses(3), Vec::new());
-    for id in 1..=3 {
+    let ca = Ca::new();
+    for (id, address) in list.clone() {
+        // With certificates, so that the node shows their ends.
+        let files = ca.sign(&id.to_string(), &[address.rsplit_once(':').unwrap().0]);
+        let tls = Tls::open(TlsFiles { cert: files.cert, key: files.key, ca: files.ca }).unwrap();
         // A snapshot purges the log, so that the node shows the metrics of both.
         let builder = node::<Words>(dir.path(), id).config(|config| config.snapshot_keep_entries = 0);
-        nodes.push(builder.cluster(list.clone()).start().await.unwrap());
+        nodes.push(builder.cluster(list.clone()).tls(tls).start().await.unwrap());
     }
     for node in &nodes {
         soon(node.ready()).await.unwrap();
@@ -47,6 +53,7 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         "raft_role{role=\"leader\"} 1",
         "raft_role{role=\"follower\"} 0",
         "raft_serves 1",
+        "raft_certificate_expiry_timestamp_seconds{certificate=\"ca\"} 67090118400",
         "raft_members{kind=\"voter\"} 3",
         "raft_writes_total{outcome=\"done\"} 3",
         "raft_write_duration_seconds_count 3",

@@ -1,0 +1,110 @@
+//! When the certificates of a program end, and when its log says so.
+
+use std::path::Path;
+
+use tokio_rustls::rustls::pki_types::UnixTime;
+
+use super::{TlsFiles, explain};
+
+const DAY_S: u64 = 24 * 3_600;
+/// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same time.
+const WARN_WITHIN_S: u64 = 21 * DAY_S;
+
+/// The place of a certificate in the chain from a program to its CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ChainLink {
+    /// The certificate of the program.
+    Own,
+    /// Of those between it and the CA, the one that ends first.
+    Intermediate,
+    /// The CA that has signed the chain. Other CAs in the same file do not count.
+    Ca,
+}
+
+impl ChainLink {
+    /// `own`, `intermediate` or `ca`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Own => "own",
+            Self::Intermediate => "intermediate",
+            Self::Ca => "ca",
+        }
+    }
+
+    fn described(self, files: &TlsFiles) -> String {
+        let (which, file): (_, &Path) = match self {
+            Self::Own => ("the certificate", &files.cert),
+            Self::Intermediate => ("an intermediate certificate", &files.cert),
+            Self::Ca => ("the certificate of the CA", &files.ca),
+        };
+        format!("{which} in {}", file.display())
+    }
+}
+
+/// When a certificate that is in use ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateEnd {
+    /// Which certificate.
+    pub link: ChainLink,
+    /// The last second in which it is valid, since 1970.
+    pub unix_seconds: u64,
+}
+
+/// Decides when the log warns of the first end: once a day, and at once when it has passed.
+#[derive(Debug, Default)]
+pub(super) struct Reminder {
+    /// When it has warned last, and whether the end had passed then.
+    last: Option<(u64, bool)>,
+}
+
+impl Reminder {
+    /// The warning, if one is due.
+    pub(super) fn due(&mut self, ends: &[CertificateEnd], files: &TlsFiles, now: UnixTime) -> Option<String> {
+        let (first, now) = (ends.iter().min_by_key(|end| end.unix_seconds)?, now.as_secs());
+        let passed = first.unix_seconds < now;
+        let said_today =
+            self.last.is_some_and(|(at, had_passed)| at.abs_diff(now) < DAY_S && had_passed == passed);
+        if said_today || first.unix_seconds > now + WARN_WITHIN_S {
+            return None;
+        }
+        self.last = Some((now, passed));
+        let (which, time) = (first.link.described(files), explain::span(first.unix_seconds.abs_diff(now)));
+        Some(match passed {
+            false => format!("{which} expires in {time}: renew it. The new file is used without a restart"),
+            true => format!(
+                "{which} expired {time} ago: open connections go on, but new ones are refused. Renew it"
+            ),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_log_warns_daily_from_three_weeks_before_the_first_end_and_at_once_after_it() {
+        let files = TlsFiles { cert: "node.pem".into(), key: "node.key".into(), ca: "ca.pem".into() };
+        let ends = [
+            CertificateEnd { link: ChainLink::Own, unix_seconds: 300 * DAY_S },
+            CertificateEnd { link: ChainLink::Ca, unix_seconds: 100 * DAY_S },
+        ];
+        let mut reminder = Reminder::default();
+        for (now, expected) in [
+            (78 * DAY_S, None),
+            (79 * DAY_S, Some("the certificate of the CA in ca.pem expires in 21 days")),
+            (80 * DAY_S - 1, None),
+            (80 * DAY_S, Some("the certificate of the CA in ca.pem expires in 20 days")),
+            (100 * DAY_S - 5, Some("the certificate of the CA in ca.pem expires in 5 s")),
+            (100 * DAY_S + 5, Some("the certificate of the CA in ca.pem expired 5 s ago")),
+            (100 * DAY_S + 15, None),
+        ] {
+            let warning = reminder.due(&ends, &files, UnixTime::since_unix_epoch(Duration::from_secs(now)));
+            assert_eq!(warning.as_deref().and_then(|words| words.split(':').next()), expected, "{now}");
+        }
+    }
+}

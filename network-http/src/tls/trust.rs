@@ -1,0 +1,142 @@
+//! The open connections of a program, so that it can close those of a CA that it no longer trusts.
+//!
+//! TLS checks a certificate only in the handshake. Without this, a stolen key would work as long as its connection lasts.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+
+use futures::task::AtomicWaker;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::authorities::{Authorities, Side};
+use crate::lock;
+
+/// What the other side has shown in a handshake, and what accepted it.
+#[derive(Debug)]
+pub(super) struct Accepted {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) side: Side,
+    pub(super) by: Authorities,
+    pub(super) at: UnixTime,
+}
+
+impl Accepted {
+    /// Whether these CAs would have accepted it too. The time is that of the handshake, so that expiry closes no connection:
+    /// a cluster whose certificates have all expired keeps running.
+    fn passes(&self, authorities: &Authorities) -> bool {
+        authorities.include(&self.by) || authorities.verify(&self.chain, self.side, self.at).is_ok()
+    }
+}
+
+#[derive(Debug)]
+struct Watched {
+    accepted: Accepted,
+    withdrawn: AtomicBool,
+    /// The tasks that wait to read and to write.
+    waiting: [AtomicWaker; 2],
+}
+
+impl Watched {
+    /// Withdraws the trust if `authorities` do not share it. Returns whether this call did so.
+    fn judge(&self, authorities: &Authorities) -> bool {
+        let withdraws = !self.accepted.passes(authorities) && !self.withdrawn.swap(true, Ordering::SeqCst);
+        if withdraws {
+            self.waiting.iter().for_each(AtomicWaker::wake);
+        }
+        withdraws
+    }
+}
+
+/// The connections with TLS that are open, accepted and dialled ones.
+#[derive(Debug, Default)]
+pub(super) struct OpenConnections(Mutex<Open>);
+
+#[derive(Debug, Default)]
+struct Open {
+    next_key: u64,
+    connections: BTreeMap<u64, Arc<Watched>>,
+    /// The CAs of the last [`keep_only`](OpenConnections::keep_only).
+    trusted: Option<Authorities>,
+}
+
+impl OpenConnections {
+    /// Watches a connection until the returned value is dropped.
+    pub(super) fn add(self: &Arc<Self>, accepted: Accepted) -> Trust {
+        let watched =
+            Arc::new(Watched { accepted, withdrawn: AtomicBool::new(false), waiting: Default::default() });
+        let mut open = lock(&self.0);
+        let (key, trusted) = (open.next_key, open.trusted.clone());
+        open.next_key += 1;
+        open.connections.insert(key, watched.clone());
+        drop(open);
+        // A handshake uses the CAs of its beginning, and the other side can delay its end until after a reload.
+        if let Some(trusted) = trusted {
+            watched.judge(&trusted);
+        }
+        Trust { watched, key, all: self.clone() }
+    }
+
+    /// Makes the connections fail that `authorities` would not have accepted. Returns their number.
+    pub(super) fn keep_only(&self, authorities: &Authorities) -> usize {
+        let mut open = lock(&self.0);
+        open.trusted = Some(authorities.clone());
+        let all: Vec<_> = open.connections.values().cloned().collect();
+        drop(open);
+        all.iter().filter(|watched| watched.judge(authorities)).count()
+    }
+
+    /// From now on, connections are accepted by CAs that close none of the open ones.
+    pub(super) fn keep_all(&self) {
+        lock(&self.0).trusted = None;
+    }
+}
+
+/// Which half of a connection is used.
+#[derive(Clone, Copy)]
+pub(super) enum Half {
+    Read,
+    Write,
+}
+
+/// The trust in the other side of one connection.
+#[derive(Debug)]
+pub(super) struct Trust {
+    watched: Arc<Watched>,
+    key: u64,
+    all: Arc<OpenConnections>,
+}
+
+impl Trust {
+    /// Polls `io` as long as the trust lasts. When it is withdrawn, a task that waits here is woken, and gets an error.
+    pub(super) fn guard<T>(
+        &self,
+        half: Half,
+        cx: &mut Context<'_>,
+        io: impl FnOnce(&mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        self.check()?;
+        let polled = io(cx);
+        if polled.is_pending() {
+            self.watched.waiting[half as usize].register(cx.waker());
+            self.check()?;
+        }
+        polled
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.watched.withdrawn.load(Ordering::SeqCst) {
+            let reason = "the CA that signed its certificate is no longer trusted";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Trust {
+    fn drop(&mut self) {
+        lock(&self.all.0).connections.remove(&self.key);
+    }
+}
