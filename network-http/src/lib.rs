@@ -30,7 +30,7 @@
 //! cluster and the node. On a connection for entries, groups that have waiting messages take turns.
 //!
 //! A [`Resolver`] finds the socket addresses of a peer. Its answers are used for some seconds, and not after a failed
-//! connection.
+//! connection. A slow lookup runs to its end, and the last answer is used meanwhile.
 //!
 //! If the connection of a snapshot breaks, the transfer continues on another one. Both nodes must have said in the header
 //! `x-raft-snapshot-resume` of request and answer that they can do this. The receiver then says twice that it is ready: after

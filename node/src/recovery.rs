@@ -184,8 +184,9 @@ impl Survivor {
             };
             Some(&status.store_id) == store_id.as_ref() || (status.cluster_id.is_some() && is_same)
         };
-        let asker = Forwarder::new(openraft_adapters::Env::tokio(), Dialer::new(None, whois::WITHIN), None);
-        match asker.whois(address).await {
+        let dialer = Dialer::new(None, whois::WITHIN);
+        dialer.look_up(address).await;
+        match Forwarder::new(openraft_adapters::Env::tokio(), dialer, None).whois(address).await {
             Found::Node(status) if is_of_old_cluster(&status) => {
                 Some(format!("node {} runs at {address}", status.id))
             }

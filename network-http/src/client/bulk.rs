@@ -11,7 +11,8 @@ use std::io;
 use std::time::Duration;
 
 use socket2::Socket;
-use tokio::net::TcpStream;
+
+use crate::tls::Connection;
 
 /// The size of the kernel's send buffer at first. Linux uses twice this value.
 const FIRST_BUFFER_BYTES: usize = 16 * 1024;
@@ -43,20 +44,46 @@ impl SmallBuffer {
 
 /// Prepares a connection for entries or a snapshot. From now on, the connection breaks if the peer's kernel
 /// acknowledges nothing for `silence`. When it is closed, data that was not sent yet is dropped, so that it does not
-/// occupy the line. Returns the small send buffer, unless the line is too long for one.
+/// occupy the line. Returns the small send buffer, unless the line is too long for one. `round_trip` is what
+/// earlier connections have shown; to a node that joins there were none.
 pub(super) fn prepare(
-    stream: &TcpStream,
+    connection: &Connection,
     silence: Duration,
-    round_trip: Duration,
+    round_trip: Option<Duration>,
 ) -> io::Result<Option<SmallBuffer>> {
+    let stream = connection.tcp();
     stream.set_zero_linger()?;
     let socket = socket2::SockRef::from(stream);
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(silence))?;
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(silence))?;
-    if round_trip > SHORT {
+    // A busy machine makes either look longer than it is.
+    if round_trip.into_iter().chain(connection.round_trip).min() > Some(SHORT) {
         return Ok(None);
     }
     socket.set_send_buffer_size(FIRST_BUFFER_BYTES)?;
     Ok(Some(SmallBuffer(socket.try_clone()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Dialer;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn the_first_connection_over_a_long_line_gets_no_small_buffer() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (dialer, address) = (Dialer::new(None, LONG), listener.local_addr().unwrap().to_string());
+        let mut dialling = std::pin::pin!(dialer.dial(&address));
+        assert!(futures::poll!(&mut dialling).is_pending());
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(100)).await;
+        tokio::time::resume();
+        let connection = dialling.await.unwrap();
+
+        assert!(prepare(&connection, LONG, None).unwrap().is_none());
+        assert!(prepare(&connection, LONG, Some(SHORT)).unwrap().is_some(), "the line is known to be short");
+    }
 }

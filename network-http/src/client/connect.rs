@@ -159,8 +159,8 @@ pub(crate) struct Destination<'a, NID> {
     pub(crate) node_id: NID,
     pub(crate) address: &'a str,
     pub(crate) lane: StreamKind,
-    /// About how long a message and its answer take.
-    pub(crate) round_trip: Duration,
+    /// About how long a message and its answer take, if the peer has answered before.
+    pub(crate) round_trip: Option<Duration>,
 }
 
 /// Opens a stream for `destination.lane` on a new connection. It sends a hello, and then `body`.
@@ -188,8 +188,8 @@ pub(crate) async fn open_stream<NID: NodeId>(
     let mut small_buffer = None;
     if bulk {
         let silence = options.keep_alive_interval + options.keep_alive_timeout;
-        small_buffer = bulk::prepare(stream.tcp(), silence, round_trip)
-            .map_err(|e| NetworkError::unreachable(name, &e))?;
+        small_buffer =
+            bulk::prepare(&stream, silence, round_trip).map_err(|e| NetworkError::unreachable(name, &e))?;
     }
     let (mut sender, connection) = http2(name, stream, options, !bulk).await?;
     let opening = async {

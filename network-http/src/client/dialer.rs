@@ -14,11 +14,19 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use openraft_engine::HumanTime;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tower_service::Service;
 
 use super::resolver::{Dns, Lookups, Resolver};
 use crate::tls::{Connection, DialError, Tls};
+
+/// How long [`Dialer::look_up`] waits. The system asks its second name server after five seconds.
+const SLOW_LOOKUP: Duration = Duration::from_secs(7);
+
+/// How many bytes may wait in the kernel without having been sent, on a connection for requests. So a write blocks while a slow
+/// line is busy, and each write that goes on shows that the other side still takes data.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES: u32 = 32 * 1024;
 
 /// Makes connections to nodes, with TLS or without. It is also a connector for the client of `hyper-util`; the scheme of a URI
 /// does not matter.
@@ -43,7 +51,7 @@ impl fmt::Debug for Dialer {
 
 impl Dialer {
     /// Connects as `tls` says, or in plain text. The lookup of a name, each attempt to connect and the TLS handshake may each
-    /// take as long as `within`.
+    /// take as long as `within`. A lookup that takes longer goes on, and its answer serves a later connection.
     pub fn new(tls: Option<Tls>, within: Duration) -> Self {
         Self {
             lookups: Arc::new(Lookups::new(Arc::new(Dns))),
@@ -75,12 +83,24 @@ impl Dialer {
         Self { handshake_within, ..self }
     }
 
+    /// Waits until the name in `address` has been looked up once, for seven seconds at most. Call it before a connection that is
+    /// not tried again, so that a slow name service does not make it fail. If the lookup fails, the connection says why.
+    pub async fn look_up(&self, address: &str) {
+        if !self.lookups.knows(address) {
+            let _ = self.lookups.resolve(address, SLOW_LOOKUP).await;
+        }
+    }
+
     /// Connects to `address`, as `host:port`.
     ///
     /// # Errors
     /// If there is no connection. The text says why.
     pub async fn connect(&self, address: &str) -> Result<Connection, Box<dyn Error + Send + Sync>> {
-        self.dial(address).await.map_err(|reason| NoConnection(reason).into())
+        let connection = self.dial(address).await.map_err(NoConnection)?;
+        // If this fails, the connection still works.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(connection.tcp()).set_tcp_notsent_lowat(UNSENT_BYTES);
+        Ok(connection)
     }
 
     /// The same. The error is the reason, as a sentence for an operator.
@@ -99,13 +119,15 @@ impl Dialer {
     }
 }
 
-/// Connects to the first of `addresses` that accepts a connection. Each attempt may take as long as `within`.
-async fn tcp(addresses: &[SocketAddr], within: Duration) -> Result<TcpStream, String> {
+/// Connects to the first of `addresses` that accepts a connection, and says how long that took. Each attempt may take as
+/// long as `within`.
+async fn tcp(addresses: &[SocketAddr], within: Duration) -> Result<(TcpStream, Duration), String> {
     let mut last = String::new();
     for address in addresses {
+        let begun = Instant::now();
         last = match timeout(within, TcpStream::connect(address)).await {
             Ok(connected) => match connected.and_then(prepare) {
-                Ok(stream) => return Ok(stream),
+                Ok(stream) => return Ok((stream, begun.elapsed())),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     format!("nobody listens at {address} (connection refused)")
                 }

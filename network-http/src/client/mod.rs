@@ -224,6 +224,12 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.change_dialer(|dialer| dialer.with_resolver(resolver))
     }
 
+    /// Connects by `dialer`, from the next connection on. Networks with clones of one dialer share the answers of its resolver.
+    #[must_use]
+    pub fn with_dialer(self, dialer: Dialer) -> Self {
+        self.change_dialer(|_| dialer)
+    }
+
     fn change_dialer(self, change: impl FnOnce(Dialer) -> Dialer) -> Self {
         let changed = change(self.dialer());
         *lock(&self.shared.dialer) = changed;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_engine::HumanTime;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::lock;
 
@@ -21,20 +22,34 @@ pub trait Resolver: Send + Sync + 'static {
     /// Returns the socket addresses for `address`, which has the form `host:port` and comes from the membership. A
     /// connection is tried to each of them, in this order.
     ///
+    /// The call may take up to a minute. It goes on when the connection that needed it has given up, and its answer serves the
+    /// next one.
+    ///
     /// # Errors
     /// If there is no answer. The addresses of the last answer are used then, if there was one.
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>>;
 }
 
-/// Asks the name service of the system.
+/// Asks the name service of the system. A question that hangs does not keep the program from ending.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Dns;
 
 #[async_trait]
 impl Resolver for Dns {
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        Ok(tokio::net::lookup_host(address).await?.collect())
+        if let Ok(numbers) = address.parse() {
+            return Ok(vec![numbers]);
+        }
+        let address = address.to_owned();
+        detached(move || Ok(address.to_socket_addrs()?.collect())).await
     }
+}
+
+/// Runs a call that cannot be cancelled on a thread of its own. A runtime that ends would wait for one of its blocking threads.
+async fn detached<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    let (answer, answered) = oneshot::channel();
+    std::thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(answer.send(call())))?;
+    answered.await.map_err(io::Error::other)?
 }
 
 #[async_trait]
@@ -55,10 +70,19 @@ const FRESH: Duration = Duration::from_secs(5);
 const OLD: Duration = Duration::from_secs(3600);
 const MANY: usize = 1024;
 
-/// Remembers the answers of a resolver.
+/// When a lookup is given up, so that another one can begin. With three dead name servers, the system needs half of this.
+const LONGEST: Duration = Duration::from_secs(60);
+
+/// Runs one lookup at a time for each address, to its end, and remembers the answers.
 pub(crate) struct Lookups {
     resolver: Arc<dyn Resolver>,
-    answers: Mutex<BTreeMap<String, Answer>>,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    answers: BTreeMap<String, Answer>,
+    running: BTreeMap<String, Lookup>,
 }
 
 struct Answer {
@@ -68,12 +92,20 @@ struct Answer {
     failed: bool,
 }
 
+#[derive(Clone)]
+struct Lookup {
+    begun: Instant,
+    /// The addresses, or why there are none; `None` until it has ended.
+    result: watch::Receiver<Option<Result<Vec<SocketAddr>, String>>>,
+}
+
 impl Lookups {
     pub(crate) fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { resolver, answers: Mutex::default() }
+        Self { resolver, known: Arc::default() }
     }
 
-    /// Returns the socket addresses for `address`. Asking for them may take as long as `within`.
+    /// Returns the socket addresses for `address`. It waits for the resolver until the lookup has taken as long as `within`, so
+    /// a name that hangs delays only the first callers. After that, it returns the last answer if there was one.
     ///
     /// # Errors
     /// The reason, as a sentence for an operator.
@@ -81,22 +113,24 @@ impl Lookups {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }
-        if let Some(answer) = lock(&self.answers).get(address)
-            && !answer.failed
-            && answer.at.elapsed() < FRESH
-        {
-            return Ok(answer.found.clone());
-        }
-        let cause = match timeout(within, self.resolver.resolve(address)).await {
-            Ok(Ok(found)) if found.is_empty() => "it has no address".to_owned(),
-            Ok(Ok(found)) => {
-                self.remember(address, &found);
-                return Ok(found);
+        let Lookup { begun, mut result } = {
+            let mut known = lock(&self.known);
+            match known.answers.get(address) {
+                Some(answer) if !answer.failed && answer.at.elapsed() < FRESH => {
+                    return Ok(answer.found.clone());
+                }
+                _ => self.lookup(&mut known, address),
             }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {}", HumanTime(within)),
         };
-        if let Some(answer) = lock(&self.answers).get(address) {
+        let ended =
+            async { result.wait_for(Option::is_some).await.ok().and_then(|result| (*result).clone()) };
+        let cause = match timeout_at(begun + within.min(LONGEST), ended).await {
+            Ok(Some(Ok(found))) => return Ok(found),
+            Ok(Some(Err(cause))) => cause,
+            Ok(None) => "the lookup was aborted".to_owned(),
+            Err(_) => no_answer(within),
+        };
+        if let Some(answer) = lock(&self.known).answers.get(address) {
             return Ok(answer.found.clone());
         }
         Err(format!(
@@ -104,21 +138,55 @@ impl Lookups {
         ))
     }
 
-    fn remember(&self, address: &str, found: &[SocketAddr]) {
-        let mut answers = lock(&self.answers);
-        if answers.len() >= MANY {
-            answers.retain(|_, answer| answer.at.elapsed() < OLD);
+    /// The lookup that runs for `address`, or a new one.
+    fn lookup(&self, known: &mut Known, address: &str) -> Lookup {
+        // A task that has panicked, or whose runtime has ended, has left its entry behind.
+        if let Some(lookup) = known.running.get(address).filter(|lookup| lookup.result.has_changed().is_ok())
+        {
+            return lookup.clone();
         }
-        let answer = Answer { found: found.to_vec(), at: Instant::now(), failed: false };
-        answers.insert(address.to_owned(), answer);
+        let (report, result) = watch::channel(None);
+        let lookup = Lookup { begun: Instant::now(), result };
+        known.running.insert(address.to_owned(), lookup.clone());
+        let (resolver, known, address) = (self.resolver.clone(), self.known.clone(), address.to_owned());
+        crate::spawn(async move {
+            let result = match timeout(LONGEST, resolver.resolve(&address)).await {
+                Ok(Ok(found)) if found.is_empty() => Err("it has no address".to_owned()),
+                Ok(found) => found.map_err(|error| error.to_string()),
+                Err(_) => Err(no_answer(LONGEST)),
+            };
+            lock(&known).ended(address, result.as_deref().ok());
+            report.send_replace(Some(result));
+        });
+        lookup
+    }
+
+    /// Whether `address` needs no lookup, or one has answered.
+    pub(crate) fn knows(&self, address: &str) -> bool {
+        address.parse::<SocketAddr>().is_ok() || lock(&self.known).answers.contains_key(address)
     }
 
     /// No connection to `address` came about: the next attempt asks the resolver again.
     pub(crate) fn failed(&self, address: &str) {
-        if let Some(answer) = lock(&self.answers).get_mut(address) {
+        if let Some(answer) = lock(&self.known).answers.get_mut(address) {
             answer.failed = true;
         }
     }
+}
+
+impl Known {
+    fn ended(&mut self, address: String, found: Option<&[SocketAddr]>) {
+        self.running.remove(&address);
+        let Some(found) = found else { return };
+        if self.answers.len() >= MANY {
+            self.answers.retain(|_, answer| answer.at.elapsed() < OLD);
+        }
+        self.answers.insert(address, Answer { found: found.to_vec(), at: Instant::now(), failed: false });
+    }
+}
+
+fn no_answer(within: Duration) -> String {
+    format!("no answer within {}", HumanTime(within))
 }
 
 #[cfg(test)]
@@ -160,6 +228,75 @@ mod tests {
         assert_eq!(port().await, 3);
         let unknown = lookups.resolve("other:1", FRESH).await.unwrap_err();
         assert!(unknown.contains("other:1") && unknown.contains("no answer within 5 s"), "{unknown}");
+    }
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Answers after five seconds, as the system does if its first name server is dead.
+    struct Slow(Arc<Counting>);
+
+    #[async_trait]
+    impl Resolver for Slow {
+        async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+            let found = self.0.resolve(address).await;
+            tokio::time::sleep(5 * SECOND).await;
+            found
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_answer_counts_although_nobody_waits_for_it_and_is_asked_for_once() {
+        let resolver = Arc::new(Counting::default());
+        let (lookups, begun) = (Lookups::new(Arc::new(Slow(resolver.clone()))), Instant::now());
+        for _ in 0..3 {
+            assert!(lookups.resolve("node:1", SECOND).await.unwrap_err().contains("no answer within 1 s"));
+        }
+        assert_eq!(begun.elapsed(), SECOND, "only the first caller waits");
+        tokio::time::sleep(5 * SECOND).await;
+        assert_eq!(lookups.resolve("node:1", SECOND).await.unwrap()[0].port(), 1);
+
+        // The node has moved: the old answer serves until the new one is there.
+        lookups.failed("node:1");
+        assert_eq!(lookups.resolve("node:1", SECOND).await.unwrap()[0].port(), 1);
+        tokio::time::sleep(5 * SECOND).await;
+        assert_eq!(lookups.resolve("node:1", SECOND).await.unwrap()[0].port(), 2);
+        assert_eq!(resolver.asked.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_that_never_ends_makes_way_for_another() {
+        let resolver = Arc::new(Counting { off: 1.into(), ..Counting::default() });
+        let lookups = Lookups::new(Arc::new(resolver.clone()));
+        lookups.resolve("node:1", SECOND).await.unwrap_err();
+        resolver.off.store(0, Ordering::Relaxed);
+        tokio::time::sleep(LONGEST).await;
+        lookups.resolve("node:1", SECOND).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_connects_only_once_can_wait_for_a_slow_name_first() {
+        let resolver = Arc::new(Counting::default());
+        let dialer = crate::Dialer::new(None, SECOND).with_resolver(Arc::new(Slow(resolver)));
+        let begun = Instant::now();
+        for _ in 0..2 {
+            dialer.look_up("node:1").await;
+            assert_eq!(begun.elapsed().as_secs() % 10, 5);
+            tokio::time::sleep(10 * SECOND).await;
+        }
+    }
+
+    #[test]
+    fn a_runtime_ends_although_a_lookup_hangs() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let (release, hang) = std::sync::mpsc::channel::<()>();
+        let (begun, has_begun) = oneshot::channel();
+        runtime.spawn(detached(move || {
+            begun.send(()).unwrap();
+            hang.recv_timeout(LONGEST).map_err(io::Error::other)
+        }));
+        runtime.block_on(has_begun).unwrap();
+        drop(runtime);
+        assert!(release.send(()).is_ok(), "the runtime has waited for the end of the lookup");
     }
 
     #[tokio::test]

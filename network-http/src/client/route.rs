@@ -143,7 +143,7 @@ impl<C: RaftTypeConfig> Route<C> {
         let options = &self.shared.options;
         let stream = self.shared.dialer().for_http2().dial(address).await;
         let stream = stream.map_err(|reason| NetworkError::unreachable_because(name, reason))?;
-        let round_trip = self.outage.round_trip().unwrap_or_default();
+        let round_trip = self.outage.round_trip();
         let destination = Destination { name, node_id: self.node_id, address, lane, round_trip };
         let begun = Instant::now();
         let link =

@@ -75,25 +75,25 @@ impl Tls {
         Ok(self.established(stream.into(), &credentials))
     }
 
-    /// Connects to `address` by `tcp`, with TLS if `tls` is set and its mode says so. The handshake may take as long as
+    /// Connects to `address` by `tcp`, which also says how long it took; with TLS if `tls` is set and its mode says so. The handshake may take as long as
     /// `within`, and offers HTTP/2 if the connection will speak it. When this returns,
     /// the other side has accepted the certificate of this one.
     ///
     /// # Errors
     /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent then.
-    pub(crate) async fn dial<E, F: Future<Output = Result<TcpStream, E>>>(
+    pub(crate) async fn dial<E, F: Future<Output = Result<(TcpStream, Duration), E>>>(
         tls: Option<&Self>,
         address: &str,
         within: Duration,
         http2: bool,
         tcp: impl Fn() -> F,
     ) -> Result<Connection, DialError<E>> {
-        let stream = tcp().await.map_err(DialError::Tcp)?;
+        let (stream, round_trip) = tcp().await.map_err(DialError::Tcp)?;
         let Some(tls) = tls.filter(|tls| tls.mode != TlsMode::Accept) else {
-            return Ok(Connection::plain(stream));
+            return Ok(Connection::plain(stream).dialled_in(round_trip));
         };
         let error = match timeout(within, tls.connect(stream, address, http2)).await {
-            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Ok(connection)) => return Ok(connection.dialled_in(round_trip)),
             Ok(Err(error)) => error,
             Err(_) => {
                 return Err(DialError::Tls(format!(
@@ -104,7 +104,8 @@ impl Tls {
         };
         if tls.mode == TlsMode::Prefer && explain::is_plain_text(&error) {
             tracing::info!(address, "a node does not speak TLS yet: the connection to it is in plain text");
-            return tcp().await.map(Connection::plain).map_err(DialError::Tcp);
+            let (stream, round_trip) = tcp().await.map_err(DialError::Tcp)?;
+            return Ok(Connection::plain(stream).dialled_in(round_trip));
         }
         Err(DialError::Tls(explain::handshake(&error)))
     }

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::client::legacy::connect::{Connected, Connection as HttpConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -23,15 +24,26 @@ pub struct Connection {
     shown: Option<Shown>,
     /// `None` if the other side has shown no certificate.
     trust: Option<Trust>,
+    /// How long the handshake of TCP took, if this side has dialled.
+    pub(crate) round_trip: Option<Duration>,
 }
 
 impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
-        Self { stream: Gathering::new(Either::Left(stream)), shown: None, trust: None }
+        Self { stream: Gathering::new(Either::Left(stream)), shown: None, trust: None, round_trip: None }
     }
 
     pub(super) fn encrypted(stream: TlsStream<TcpStream>, shown: Shown, trust: Option<Trust>) -> Self {
-        Self { stream: Gathering::new(Either::Right(Box::new(stream))), shown: Some(shown), trust }
+        Self {
+            stream: Gathering::new(Either::Right(Box::new(stream))),
+            shown: Some(shown),
+            trust,
+            round_trip: None,
+        }
+    }
+
+    pub(super) fn dialled_in(self, round_trip: Duration) -> Self {
+        Self { round_trip: Some(round_trip), ..self }
     }
 
     /// The TCP connection below.

@@ -12,6 +12,7 @@ use super::authorities::provider;
 use super::files::certificates;
 use super::renewal::LOOK_EVERY;
 use super::*;
+use crate::Dialer;
 
 mod renewals;
 mod unusual;
@@ -57,12 +58,8 @@ async fn shake_hands(server: &Tls, client: &Tls) -> (Option<String>, Option<Stri
         let (stream, _) = listener.accept().await.unwrap();
         server.accept(stream).await
     };
-    let dialing = Tls::dial(Some(client), &address, LONG, false, || TcpStream::connect(&address));
-    let (accepted, dialed) = tokio::join!(accepting, dialing);
-    let dialed = dialed.map_err(|error| match error {
-        DialError::Tcp(error) => error.to_string(),
-        DialError::Tls(reason) => reason,
-    });
+    let dialer = Dialer::new(Some(client.clone()), LONG);
+    let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));
     (accepted.err().map(|rejected| rejected.map_or_else(String::new, |it| it.reason)), dialed.err())
 }
 
@@ -211,7 +208,7 @@ async fn http2_is_offered_only_for_a_connection_that_will_speak_it() {
     let (server, client) = (open(ca.sign("server", &[HOST])), open(ca.sign("client", &[])));
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let dialer = crate::Dialer::new(Some(client), LONG);
+    let dialer = Dialer::new(Some(client), LONG);
     for (dialer, expected) in [(dialer.clone(), None), (dialer.for_http2(), Some(HTTP2))] {
         let accepting = async {
             let (stream, _) = listener.accept().await.unwrap();

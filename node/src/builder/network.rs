@@ -37,9 +37,10 @@ impl<C: NodeTypeConfig> Settings<C> {
         if let Some(own) = &self.network {
             return Network { peers: own.clone(), http: None, strict: own.clone(), dialer, transfers, slot };
         }
-        let http = self.http(identity).with_transfers(transfers.clone());
+        // With one dialer, a slow name is looked up once for all connections.
+        let http = self.http(identity).with_dialer(dialer.clone()).with_transfers(transfers.clone());
         http.look_also_at(list);
-        let strict = Arc::new(self.http(identity));
+        let strict = Arc::new(self.http(identity).with_dialer(dialer.clone()));
         Network { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
     }
 

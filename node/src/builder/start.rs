@@ -13,7 +13,7 @@ use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts};
 use openraft_engine::BasicNode;
 use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
-use openraft_network_http::{HttpNetwork, ServerParts, Tls, TlsMode};
+use openraft_network_http::{Dns, HttpNetwork, Resolver, ServerParts, Tls, TlsMode};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -401,7 +401,9 @@ async fn listen(
         (Some(listener), listen) => (listener, listen.unwrap_or_else(|| ":0".to_owned())),
         (None, Some(listen)) => {
             check::listens(&listen)?;
-            (TcpListener::bind(&listen).await.map_err(|source| failed(&listen, source))?, listen)
+            // Unlike a lookup by tokio, this one does not keep the program from ending if it hangs.
+            let found = Dns.resolve(&listen).await.map_err(|source| failed(&listen, source))?;
+            (TcpListener::bind(&found[..]).await.map_err(|source| failed(&listen, source))?, listen)
         }
         (None, None) => {
             return Err(StartError::Incomplete(

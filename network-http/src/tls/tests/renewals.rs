@@ -43,8 +43,8 @@ async fn connect(server: &Tls, client: &Tls) -> (Connection, Connection) {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accepting = async { server.accept(listener.accept().await.unwrap().0).await.unwrap() };
-    let dialing = Tls::dial(Some(client), &address, LONG, false, || TcpStream::connect(&address));
-    let (accepted, dialed) = tokio::join!(accepting, dialing);
+    let dialer = Dialer::new(Some(client.clone()), LONG);
+    let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));
     (accepted, dialed.unwrap())
 }
 
@@ -165,8 +165,8 @@ async fn a_handshake_that_began_before_the_removal_of_its_ca_gives_no_connection
         assert_eq!(node.reload(), Ok(true));
         of_old.accept(stream).await.unwrap()
     };
-    let dialing = Tls::dial(Some(&node), &address, LONG, false, || TcpStream::connect(&address));
-    let (accepted, dialed) = tokio::join!(accepting, dialing);
+    let dialer = Dialer::new(Some(node.clone()), LONG);
+    let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));
     assert!(!carries(&mut (accepted, dialed.unwrap())).await);
 }
 
