@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use openraft_node::{Tls, TlsFiles, Token};
 
+use crate::address::without_https;
 use crate::exit::Failure;
 
 /// What nodes and clients show to each other.
@@ -39,6 +40,20 @@ impl ClientAccess {
         let tls = tls(&self.tls_cert, &self.tls_key, &self.tls_ca)?;
         Ok(Access { tls, token: token(&self.token_file)? })
     }
+
+    /// The `HOST:PORT` of each of `endpoints`, which may begin with `https://`.
+    ///
+    /// # Errors
+    /// If one does, and there are no certificates: the token and the data would be sent in plain text.
+    pub fn addresses(&self, endpoints: &[String]) -> Result<Vec<String>, Failure> {
+        let address = |endpoint: &String| match without_https(endpoint) {
+            (_, true) if self.tls_cert.is_none() => Err(Failure::Usage(format!(
+                "{endpoint} asks for TLS: give --tls-cert, --tls-key and --tls-ca too"
+            ))),
+            (address, _) => Ok(address.to_owned()),
+        };
+        endpoints.iter().map(address).collect()
+    }
 }
 
 /// The token in `file`.
@@ -61,4 +76,32 @@ pub fn tls(
     // Clap gives all of them or none.
     let (Some(cert), Some(key), Some(ca)) = (cert.clone(), key.clone(), ca.clone()) else { return Ok(None) };
     Tls::open(TlsFiles { cert, key, ca }).map(Some).map_err(|error| Failure::error(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::options::ClusterOptions;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    }
+
+    #[test]
+    fn an_endpoint_with_https_is_taken_with_certificates_and_never_reached_in_plain_text() {
+        let line = "ctl -e HTTPS://a:1/,http://b:2,c:3";
+        let with = format!("{line} --tls-cert c --tls-key k --tls-ca ca");
+        let ClusterOptions { endpoints, access, .. } = Line::try_parse_from(with.split(' ')).unwrap().cluster;
+        assert_eq!(access.addresses(&endpoints).unwrap(), ["a:1", "b:2", "c:3"]);
+
+        let without = Line::try_parse_from(line.split(' ')).unwrap().cluster.client().err();
+        assert!(
+            matches!(&without, Some(Failure::Usage(words)) if words.contains("--tls-cert")),
+            "{without:?}"
+        );
+    }
 }

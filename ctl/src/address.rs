@@ -52,6 +52,29 @@ pub fn parse_endpoint(text: &str) -> Result<String, AddressError> {
     }
 }
 
+/// What an endpoint begins with if it must be reached with TLS.
+const HTTPS: &str = "https://";
+
+/// Like [`parse_endpoint`], but also reads `https://HOST:PORT/`. That scheme is kept, for [`without_https`].
+pub(crate) fn parse_endpoint_or_https(text: &str) -> Result<String, AddressError> {
+    match text.trim().split_at_checked(HTTPS.len()) {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case(HTTPS) => {
+            Ok(format!("{HTTPS}{}", parse_endpoint(rest)?))
+        }
+        _ => parse_endpoint(text),
+    }
+}
+
+/// The `HOST:PORT` at which nodes reach another one, in any form of an endpoint. Whether they use TLS is their own setting.
+pub(crate) fn parse_node_address(text: &str) -> Result<String, AddressError> {
+    Ok(without_https(&parse_endpoint_or_https(text)?).0.to_owned())
+}
+
+/// The `HOST:PORT` of an endpoint, and whether it must be reached with TLS.
+pub(crate) fn without_https(endpoint: &str) -> (&str, bool) {
+    endpoint.strip_prefix(HTTPS).map_or((endpoint, false), |address| (address, true))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::access::ClientAccess;
-use crate::address::{parse_address, parse_endpoint};
+use crate::address::{parse_address, parse_endpoint_or_https, parse_node_address};
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::OutputOptions;
@@ -14,12 +14,12 @@ use crate::output::OutputOptions;
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]
 pub struct ClusterOptions {
-    /// Addresses of nodes, HOST:PORT or http://HOST:PORT, separated by commas. One that runs is enough.
+    /// Addresses of nodes, HOST:PORT or a URL with http:// or https://, separated by commas. One that runs is enough.
     #[arg(
         short,
         long,
         value_delimiter = ',',
-        value_parser = parse_endpoint
+        value_parser = parse_endpoint_or_https
     )]
     pub endpoints: Vec<String>,
     /// How long the command may take, in milliseconds, with all its attempts.
@@ -34,9 +34,10 @@ impl ClusterOptions {
     /// A client of these endpoints.
     ///
     /// # Errors
-    /// If the files for TLS or the token cannot be used.
+    /// If the files for TLS or the token cannot be used, or an endpoint asks for TLS and there are none.
     pub fn client(&self) -> Result<Client, Failure> {
-        Ok(Client::new(self.endpoints.clone(), self.timeout()).with_access(self.access.open()?))
+        Ok(Client::new(self.access.addresses(&self.endpoints)?, self.timeout())
+            .with_access(self.access.open()?))
     }
 
     /// The time for one request.
@@ -209,7 +210,7 @@ pub enum MemberCommand {
         #[command(flatten)]
         output: OutputOptions,
         /// The address of the node.
-        #[arg(value_parser = parse_endpoint)]
+        #[arg(value_parser = parse_node_address)]
         address: String,
         /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught up.
         #[arg(long)]

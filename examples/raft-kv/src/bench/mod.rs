@@ -60,8 +60,7 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let access = options.cluster.access.open()?;
     let patient = options.cluster.timeout().max(BEGIN_PATIENCE);
-    someone_answers(&Client::new(options.cluster.endpoints.clone(), patient).with_access(access.clone()))
-        .await?;
+    someone_answers(&Client::new(client.endpoints().to_vec(), patient).with_access(access.clone())).await?;
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = options.seed.unwrap_or(since_1970.subsec_nanos().into());
     let prefix = match history {
@@ -72,8 +71,8 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     let started = Instant::now();
     let end = started + Duration::from_secs(options.seconds);
     let load = Arc::new(Load {
+        readers: readers(&options, client.endpoints(), &access),
         client,
-        readers: readers(&options, &access),
         consistency: options.consistency,
         mix: options.mix,
         keys: Keys::new(prefix, options.keys, options.mix.percent(Op::Cas) > 0),
@@ -130,7 +129,7 @@ async fn run(
 
 /// One client for each endpoint, for reads that any node serves. If a history is recorded, reads by lease use these
 /// clients too. Otherwise nobody would read from a deposed leader, and a wrong lease would go unnoticed.
-fn readers(options: &BenchOptions, access: &Access) -> Vec<Client> {
+fn readers(options: &BenchOptions, endpoints: &[String], access: &Access) -> Vec<Client> {
     let at_the_leader = match options.consistency {
         Consistency::Linearizable => true,
         Consistency::Lease => options.history.is_none(),
@@ -139,7 +138,6 @@ fn readers(options: &BenchOptions, access: &Access) -> Vec<Client> {
     if at_the_leader {
         return Vec::new();
     }
-    let endpoints = &options.cluster.endpoints;
     let beginning_with = |first: usize| [&endpoints[first..], &endpoints[..first]].concat();
     let client =
         |first| Client::new(beginning_with(first), options.cluster.timeout()).with_access(access.clone());
