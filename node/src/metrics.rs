@@ -187,7 +187,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));
         shown.gauge("term", "The term of the vote in force", status.term);
         shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
-        shown.gauge("serves", "1 if the node waits for nothing", i64::from(status.waiting_for.is_empty()));
+        // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
+        let serves = self.why_not_ready().is_none()
+            && metrics.damaged.is_none()
+            && self.misfits_in_groups().is_empty();
+        shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
         let counters = &self.host().counters;
         let changes = counters.leader_changes.clone();
         shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
@@ -244,6 +248,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
             shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
             shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
+            shown.gauge(
+                "disk_needed_bytes",
+                "With less left, the node writes no snapshot",
+                disk.needed_bytes,
+            );
             let longest = Gauge::<f64, AtomicU64>::default();
             longest.set(disk.longest_sync_us as f64 / 1e6);
             let help = "The longest sync of the log";

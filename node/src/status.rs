@@ -311,7 +311,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     /// The same for the node's other groups.
-    fn misfits_in_groups(&self) -> Vec<String> {
+    pub(crate) fn misfits_in_groups(&self) -> Vec<String> {
         let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
         let misfits = groups.into_iter().filter_map(|(group, status)| {
             let GroupStatus::Running(replica) = status else { return None };

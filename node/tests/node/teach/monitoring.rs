@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
-use openraft_node::{Tls, TlsFiles};
+use openraft_node::{Node, Tls, TlsFiles};
 use tower_service::Service;
 
-use super::nodes::{Words, addresses, end, node, soon};
+use super::nodes::{Words, addresses, cluster, end, node, soon};
 use crate::certificates::Ca;
 
 /// All names of metrics in `text`.
@@ -69,4 +70,30 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         assert!(unknown.is_empty(), "{file} has {unknown:?}, which the node does not show");
     }
     end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_dead_follower_serves_and_one_without_a_quorum_does_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut nodes) = cluster::<Words>(dir.path(), 3).await;
+    let leads = |node: &Node<Words>| node.raft().metrics().borrow().followers.len() == 2;
+    let shows =
+        |node: &Node<Words>, line: &str| node.raft_node().prometheus().lines().any(|found| found == line);
+    let follower = nodes.iter().position(|node| !leads(node)).unwrap();
+    end([nodes.remove(follower)]).await;
+    let misses_it = |node: &Node<Words>| leads(node) && !node.raft_node().status().waiting_for.is_empty();
+    until(|| nodes.iter().any(|node| misses_it(node) && shows(node, "raft_serves 1"))).await;
+
+    end(nodes.pop()).await;
+    until(|| shows(&nodes[0], "raft_serves 0")).await;
+    end(nodes).await;
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon(waiting).await;
 }

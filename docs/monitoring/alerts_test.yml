@@ -1,0 +1,63 @@
+# Tests of alerts.yml: promtool test rules docs/monitoring/alerts_test.yml
+rule_files: [alerts.yml]
+tests:
+  - name: a cluster that is gone is critical, whatever its job is called, and other jobs are left alone
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv", instance="a"}', values: 1 1 1 0+0x10 }
+      - { series: 'raft_term{job="kv", instance="a"}', values: 1 1 1 stale }
+      - { series: 'up{job="no-targets", instance="b"}', values: 1 1 1 stale }
+      - { series: 'raft_term{job="no-targets", instance="b"}', values: 1 1 1 stale }
+      - { series: 'up{job="web", instance="c"}', values: 0+0x13 }
+    promql_expr_test:
+      - expr: count by (alertname, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftClusterDown", job="kv", severity="critical"}', value: 1 }
+          - { labels: '{alertname="RaftClusterDown", job="no-targets", severity="critical"}', value: 1 }
+          - { labels: '{alertname="RaftNodeDown", job="kv", severity="warning"}', value: 1 }
+
+  - name: a dead follower raises only warnings, and none about the leader
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv", instance="a"}', values: 1+0x10 }
+      - { series: 'raft_term{job="kv", instance="a"}', values: 1+0x10 }
+      - { series: 'raft_role{job="kv", instance="a", role="leader"}', values: 1+0x10 }
+      - { series: 'raft_serves{job="kv", instance="a"}', values: 1+0x10 }
+      - { series: 'raft_follower_answers{job="kv", instance="a", follower="2"}', values: 0+0x10 }
+      - { series: 'up{job="kv", instance="b"}', values: 0+0x10 }
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftFollowerSilent", severity="warning"}', value: 1 }
+          - { labels: '{alertname="RaftNodeDown", severity="warning"}', value: 1 }
+
+  - name: the end of a certificate is a warning three weeks before, and critical on its last day
+    interval: 1m
+    input_series:
+      # In 22 days, 20 days and 12 hours. The clock of a test begins at 0.
+      - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="ca"}', values: 1900800+0x5 }
+      - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="intermediate"}', values: 1728000+0x5 }
+      - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="own"}', values: 43200+0x5 }
+    promql_expr_test:
+      - expr: count by (certificate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{certificate="intermediate", severity="warning"}', value: 1 }
+          - { labels: '{certificate="own", severity="warning"}', value: 1 }
+          - { labels: '{certificate="own", severity="critical"}', value: 1 }
+
+  - name: writes that keep failing are critical, one change of the leader is not, and a disk that is almost full is
+    interval: 15s
+    input_series:
+      - { series: 'raft_writes_total{job="failing", outcome="unknown"}', values: 0+1x40 }
+      - { series: 'raft_writes_total{job="once", outcome="unknown"}', values: 0+0x16 50+0x23 }
+      - { series: 'raft_disk_free_bytes{job="full"}', values: 1100000000+0x40 }
+      - { series: 'raft_disk_needed_bytes{job="full"}', values: 1000000000+0x40 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftWritesFail", job="failing"}', value: 1 }
+          - { labels: '{alertname="RaftDiskLow", job="full"}', value: 1 }
