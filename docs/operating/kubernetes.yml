@@ -1,0 +1,105 @@
+# Three nodes of raft-kv, for Kubernetes 1.31 or later. Give it an image whose entry point is raft-kv.
+# As it stands, every pod that reaches the nodes can read and change everything: see docs/tls.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: raft-kv
+spec:
+  clusterIP: None
+  # A node is ready only when it has found the others. So they need their names before they are ready.
+  publishNotReadyAddresses: true
+  selector:
+    app: raft-kv
+  ports:
+    - port: 7101
+---
+# For clients: only the nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: raft-kv-clients
+spec:
+  selector:
+    app: raft-kv
+  ports:
+    - port: 7101
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: raft-kv
+spec:
+  serviceName: raft-kv
+  # To grow, let further nodes join. They cannot start with the list below, which does not name them.
+  replicas: 3
+  # Otherwise the second pod would wait until the first is ready, which waits for the second.
+  podManagementPolicy: Parallel
+  # The number of a pod is the id of its node, and ids begin at 1.
+  ordinals:
+    start: 1
+  selector:
+    matchLabels:
+      app: raft-kv
+  template:
+    metadata:
+      labels:
+        app: raft-kv
+    spec:
+      terminationGracePeriodSeconds: 30
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app: raft-kv
+      containers:
+        - name: raft-kv
+          image: registry.example/raft-kv
+          env:
+            - name: ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          args:
+            - serve
+            - --id=$(ID)
+            - --data=/data
+            - --listen=0.0.0.0:7101
+            - --cluster=1=raft-kv-1.raft-kv:7101,2=raft-kv-2.raft-kv:7101,3=raft-kv-3.raft-kv:7101
+          ports:
+            - containerPort: 7101
+          # A node answers only when it has read its log.
+          startupProbe:
+            httpGet: { path: /node/v1/health, port: 7101 }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /node/v1/health, port: 7101 }
+            timeoutSeconds: 5
+          # A node may take a second to find out that it is not ready.
+          readinessProbe:
+            httpGet: { path: /node/v1/ready, port: 7101 }
+            periodSeconds: 5
+            timeoutSeconds: 3
+          volumeMounts:
+            - name: data
+              mountPath: /data
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 10Gi
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raft-kv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: raft-kv
