@@ -62,7 +62,10 @@ impl fmt::Debug for StartError {
 
 fn listen_remedy(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::AddrInUse => "stop what listens there, or give this node another address",
+        ErrorKind::AddrInUse => {
+            "stop what listens there, or give this node another address. If nothing listens, a connection has the port, or had it \
+             within the last minute"
+        }
         ErrorKind::AddrNotAvailable => {
             "that is not an address of this machine: listen on one that is, or on 0.0.0.0 for all of them"
         }
