@@ -59,6 +59,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// their connections.
 pub struct Client<A: Protocol> {
     exchange: Exchange,
+    connect: Arc<dyn Connect>,
     token: Option<Token>,
     within: Duration,
     targets: Arc<Targets>,
@@ -70,6 +71,7 @@ impl<A: Protocol> Clone for Client<A> {
     fn clone(&self) -> Self {
         Self {
             exchange: self.exchange.clone(),
+            connect: self.connect.clone(),
             token: self.token.clone(),
             within: self.within,
             targets: self.targets.clone(),
@@ -91,7 +93,8 @@ impl<A: Protocol> Client<A> {
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
         Self {
-            exchange: Exchange::new(env_of_caller(), dialer, Connections::Shared),
+            exchange: Exchange::new(env_of_caller(), dialer.clone(), Connections::Shared),
+            connect: dialer,
             targets: Arc::new(Targets::new(addresses.into_iter().map(Into::into).collect())),
             token: None,
             within: WITHIN,
@@ -112,8 +115,9 @@ impl<A: Protocol> Client<A> {
     /// [`Resolver`](crate::Resolver) of your own. This replaces an earlier [`tls`](Self::tls).
     #[must_use]
     pub fn through(self, env: Env, connect: Arc<dyn Connect>) -> Self {
-        let exchange = Exchange::new(env, connect, Connections::Shared).with_token(self.token.clone());
-        Self { exchange, targets: Arc::new(Targets::new(self.targets.addresses().to_vec())), ..self }
+        let exchange =
+            Exchange::new(env, connect.clone(), Connections::Shared).with_token(self.token.clone());
+        Self { exchange, connect, targets: Arc::new(Targets::new(self.targets.addresses().to_vec())), ..self }
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
@@ -295,7 +299,11 @@ impl<A: Protocol> Client<A> {
             Err(NoAnswer::Silent(_)) => {
                 (Effect::Unknown, format!("gave no answer within {}", HumanTime(self.within)))
             }
-            Err(error) => (error.effect(), error.to_string()),
+            Err(error) => {
+                // If the name service is slow, the time of a call is not enough to wait for one name after the other.
+                self.targets.addresses().iter().for_each(|address| self.connect.prepare(address));
+                (error.effect(), error.to_string())
+            }
         };
         let code = if effect == Effect::NotTaken {
             self.targets.avoid(&target, self.env().now());
@@ -320,4 +328,53 @@ fn refusal(target: &str, answer: &Answer) -> Option<ErrorBody> {
         error.message = format!("{target} serves no clients: call serve_clients() when the node is built");
     }
     Some(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::net::SocketAddr;
+
+    use super::*;
+    use crate::{App, LogId, Resolver};
+
+    #[derive(Clone, Default, Serialize, serde::Deserialize)]
+    struct Nothing;
+
+    impl App for Nothing {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, _: LogId<u64>, _: &()) {}
+
+        fn query(&self, _: ()) {}
+    }
+
+    /// Notes when it is asked, and never answers.
+    #[derive(Default)]
+    struct Hanging(std::sync::Mutex<Vec<tokio::time::Instant>>);
+
+    #[async_trait::async_trait]
+    impl Resolver for Hanging {
+        async fn resolve(&self, _: &str) -> io::Result<Vec<SocketAddr>> {
+            self.0.lock().unwrap().push(tokio::time::Instant::now());
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_one_slow_name_all_others_are_looked_up_together() {
+        let (resolver, begun) = (Arc::new(Hanging::default()), tokio::time::Instant::now());
+        let dialer = Dialer::new(None, CONNECT_WITHIN).with_resolver(resolver.clone());
+        let client = Client::<Nothing>::connect((1..=7).map(|id| format!("node-{id}:7000")));
+        let error = client.through(env_of_caller(), Arc::new(dialer)).write(()).await.unwrap_err();
+        assert!(
+            matches!(&error, WriteError::NotWritten { reason } if reason.contains("cannot be resolved")),
+            "{error}"
+        );
+        let asked: Vec<_> = resolver.0.lock().unwrap().iter().map(|at| (*at - begun).as_secs()).collect();
+        assert_eq!(asked, [0, 2, 2, 2, 2, 2, 2]);
+    }
 }

@@ -37,6 +37,7 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
 /// Fails if an endpoint has groups. A node of release 0.2.0 would give a backup without them.
 async fn refuse_groups(cluster: &ClusterOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
+    client.look_up_all().await;
     let asked =
         client.endpoints().iter().map(|endpoint| timeout(GROUPS_WITHIN, groups_of(&client, endpoint)));
     for (endpoint, answer) in client.endpoints().iter().zip(join_all(asked).await) {

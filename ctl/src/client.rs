@@ -311,7 +311,18 @@ impl Client {
 
     /// Sends `call` once to one endpoint.
     pub async fn ask(&self, endpoint: &str, call: &Call) -> Result<Answer, HttpError> {
+        self.look_up(endpoint).await;
         self.http.call(endpoint, call, self.timeout).await
+    }
+
+    /// Waits for the name in `endpoint`, so that a slow name service does not count against the time for the node's answer.
+    pub(crate) async fn look_up(&self, endpoint: &str) {
+        self.http.look_up(endpoint, self.timeout).await;
+    }
+
+    /// The same for all endpoints.
+    pub(crate) async fn look_up_all(&self) {
+        futures::future::join_all(self.endpoints().iter().map(|endpoint| self.look_up(endpoint))).await;
     }
 
     /// The endpoints as given.

@@ -77,6 +77,7 @@ async fn open(
     patience: Duration,
 ) -> Result<Response<Incoming>, String> {
     let runs = Call::new(Method::GET, wire::HEALTH_PATH);
+    http.look_up(endpoint, patience).await;
     let asked = http.open(endpoint, call);
     tokio::pin!(asked);
     loop {

@@ -24,6 +24,7 @@ const MAX_ANSWER_BYTES: usize = 7 << 20;
 #[derive(Clone)]
 pub struct Http {
     exchange: Exchange,
+    dialer: Arc<Dialer>,
 }
 
 /// A request to be sent, perhaps more than once.
@@ -116,8 +117,15 @@ impl Http {
     /// A client without connections yet.
     pub fn new(Access { tls, token }: Access) -> Self {
         let dialer = Arc::new(Dialer::new(tls, CONNECT_TIMEOUT));
-        let exchange = Exchange::new(env_of_caller(), dialer, Connections::Reused);
-        Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES) }
+        let exchange = Exchange::new(env_of_caller(), dialer.clone(), Connections::Reused);
+        Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES), dialer }
+    }
+
+    /// Waits for the name in `target`, at most for `within`. A request that is sent only once needs this first, because its
+    /// connection does not wait for a slow name service.
+    pub(crate) async fn look_up(&self, target: &str, within: Duration) {
+        // If there is no answer, the request says so.
+        let _ = self.env().timeout(within, self.dialer.look_up(target)).await;
     }
 
     pub(crate) fn env(&self) -> &Env {

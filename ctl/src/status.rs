@@ -63,8 +63,11 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     let client = options.cluster.client()?;
     let (answered, patience) = (watch::Sender::new(false), ANSWER_WITHIN.max(options.cluster.timeout() / 5));
     let asked = client.endpoints().iter();
-    let asked =
-        asked.map(|endpoint| unless_silent(endpoint, node_status(&client, endpoint), &answered, patience));
+    let asked = asked.map(|endpoint| {
+        client
+            .look_up(endpoint)
+            .then(|()| unless_silent(endpoint, node_status(&client, endpoint), &answered, patience))
+    });
     let mut found = Vec::new();
     if options.output.json {
         found = join_all(asked).await;
@@ -202,6 +205,7 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
 
 /// The status of the endpoints that answer soon.
 pub(crate) async fn answering(client: &Client) -> Vec<Found> {
+    client.look_up_all().await;
     let asked =
         client.endpoints().iter().map(|endpoint| timeout(ANSWER_WITHIN, node_status(client, endpoint)));
     join_all(asked).await.into_iter().flatten().collect()

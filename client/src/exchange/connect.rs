@@ -42,12 +42,21 @@ pub trait Connect: Send + Sync + 'static {
     /// # Errors
     /// Why there is no connection, as a sentence for an operator.
     async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String>;
+
+    /// Says that a connection to `address` may be needed soon, so that its name can be looked up meanwhile. It does not wait.
+    fn prepare(&self, _address: &str) {}
 }
 
 #[async_trait]
 impl Connect for Dialer {
-    async fn connect(&self, address: &str, _: HttpVersion) -> Result<Box<dyn Stream>, String> {
-        Ok(Box::new(Dialer::connect(self, address).await.map_err(|error| error.to_string())?))
+    async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
+        let dialer = if version == HttpVersion::Http2 { self.clone().for_http2() } else { self.clone() };
+        Ok(Box::new(Dialer::connect(&dialer, address).await.map_err(|error| error.to_string())?))
+    }
+
+    fn prepare(&self, address: &str) {
+        // The first poll begins the lookup, which then runs by itself.
+        let _ = self.look_up(address).now_or_never();
     }
 }
 
