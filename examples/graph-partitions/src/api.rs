@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use openraft_ctl::serve::NodeAccess;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::{DefaultBodyLimit, Path as InPath, Query as InQuery, State as Held};
 use openraft_node::axum::http::{self, StatusCode};
@@ -163,7 +164,7 @@ async fn with_whole_body(
     }
 }
 
-fn router(node: Node<State>) -> Router {
+fn router(node: Node<State>, client: Client) -> Router {
     let routes = Router::new()
         .route("/load", post(load))
         .route("/neighbours", get(neighbours))
@@ -175,7 +176,7 @@ fn router(node: Node<State>) -> Router {
         .route("/partitions/{partition}", post(of_partition))
         .layer(DefaultBodyLimit::disable())
         .layer(map_request_with_state(node.clone(), with_whole_body))
-        .with_state(Database { node, client: Client::default() });
+        .with_state(Database { node, client });
     Router::new().nest("/graph/v1", routes)
 }
 
@@ -194,9 +195,24 @@ pub async fn serve(
     cluster: Vec<(u64, String)>,
     members: Vec<String>,
     listen: Option<String>,
-    (partitions, replicas): (u64, usize),
+    size: (u64, usize),
 ) -> Result<Served, StartError> {
-    let mut node = Node::<State>::builder(id, dir).name("graph").routes(router);
+    serve_guarded(id, dir, cluster, members, listen, size, &NodeAccess::default()).await
+}
+
+/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a partition.
+pub(crate) async fn serve_guarded(
+    id: u64,
+    dir: &Path,
+    cluster: Vec<(u64, String)>,
+    members: Vec<String>,
+    listen: Option<String>,
+    (partitions, replicas): (u64, usize),
+    access: &NodeAccess,
+) -> Result<Served, StartError> {
+    let client = Client::new(access.as_client());
+    let mut node =
+        access.guard(Node::<State>::builder(id, dir).name("graph").routes(|node| router(node, client)));
     node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
     if let Some(listen) = listen {
         node = node.listen(listen);

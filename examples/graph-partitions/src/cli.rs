@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::{Parser, Subcommand};
-use openraft_ctl::serve::{Stop, listed_node, start_failure};
+use openraft_ctl::access::ClientAccess;
+use openraft_ctl::serve::{AccessOptions, Stop, listed_node, start_failure};
 use openraft_node::axum::http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
-use crate::api::{Loaded, PartitionInfo};
+use crate::api::{Loaded, PartitionInfo, serve_guarded};
 use crate::graph::{Direction, Graph};
-use crate::{Client, Degrees, Neighbour, Reached, edges, serve};
+use crate::{Client, Degrees, Neighbour, Reached, edges};
 
 /// About how many bytes of an edge list are sent in one request.
 const LOAD_BYTES: usize = 1 << 20;
@@ -51,6 +53,8 @@ enum Task {
         /// On how many nodes each partition is
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
         replicas: u64,
+        #[command(flatten)]
+        access: AccessOptions,
     },
     /// Adds the edges in a file: a line for each, with two vertices and perhaps a label
     Load {
@@ -112,6 +116,11 @@ struct Nodes {
     /// Addresses of nodes; the first one that answers is enough
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7501,127.0.0.1:7502,127.0.0.1:7503")]
     nodes: Vec<String>,
+    #[command(flatten)]
+    access: ClientAccess,
+    /// All requests of a command share it.
+    #[arg(skip)]
+    client: OnceLock<Client>,
 }
 
 #[derive(clap::Args)]
@@ -133,11 +142,20 @@ impl How {
 }
 
 impl Nodes {
+    fn client(&self) -> Result<&Client, String> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let access = self.access.open().map_err(|failure| failure.to_string())?;
+        Ok(self.client.get_or_init(|| Client::new(access)))
+    }
+
     /// Asks one node after the other until one answers.
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: String) -> Result<T, String> {
-        let client = Client::default();
+        let client = self.client()?;
         let mut last = "name a node".to_owned();
         for node in &self.nodes {
+            client.look_up(node).await;
             match client.call(node, method.clone(), &format!("/graph/v1/{path}"), body.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => last = error,
@@ -171,10 +189,12 @@ pub fn main() -> ExitCode {
 
 async fn run(task: Task) -> Result<(), String> {
     match task {
-        Task::Serve { id, data, cluster, join, listen, partitions, replicas } => {
+        Task::Serve { id, data, cluster, join, listen, partitions, replicas, access } => {
             let mut stop = Stop::listen().map_err(|failure| failure.to_string())?;
+            let access = access.open().map_err(|failure| failure.to_string())?;
+            access.reload_on_hangup(&mut stop);
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
-            let node = serve(id, &data, cluster, join, listen, size)
+            let node = serve_guarded(id, &data, cluster, join, listen, size, &access)
                 .await
                 .map_err(|error| start_failure(error).to_string())?;
             let serving = async {

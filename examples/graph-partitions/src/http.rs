@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft_ctl::access::Access;
 use openraft_node::axum::body::Bytes;
 use openraft_node::axum::http::{HeaderValue, Method};
 use openraft_node::exchange::{Connections, Exchange, Request, env_of_caller};
@@ -19,19 +20,30 @@ const MAX_ANSWER_BYTES: usize = 256 << 20;
 
 /// Asks nodes over HTTP. Connections stay open for later requests.
 #[derive(Clone, Debug)]
-pub struct Client(Exchange);
+pub struct Client {
+    exchange: Exchange,
+    dialer: Arc<Dialer>,
+}
 
 impl Default for Client {
     fn default() -> Self {
-        let dialer = Arc::new(Dialer::new(None, CONNECT_TIMEOUT));
-        Self(
-            Exchange::new(env_of_caller(), dialer, Connections::Reused)
-                .with_max_answer_bytes(MAX_ANSWER_BYTES),
-        )
+        Self::new(Access::default())
     }
 }
 
 impl Client {
+    /// A client that shows these certificates and this token.
+    pub fn new(Access { tls, token }: Access) -> Self {
+        let dialer = Arc::new(Dialer::new(tls, CONNECT_TIMEOUT));
+        let exchange = Exchange::new(env_of_caller(), dialer.clone(), Connections::Reused);
+        Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES), dialer }
+    }
+
+    /// Waits for the name in `target`, before a request that is sent only once.
+    pub(crate) async fn look_up(&self, target: &str) {
+        self.dialer.look_up(target).await;
+    }
+
     /// Sends a request to the node at `target` and decodes its answer.
     ///
     /// # Errors
@@ -45,7 +57,7 @@ impl Client {
     ) -> Result<T, String> {
         let json = HeaderValue::from_static("application/json");
         let request = Request::new(method, path).header("content-type", json).body(body);
-        let answer = self.0.ask(target, request, ANSWER_TIMEOUT).await;
+        let answer = self.exchange.ask(target, request, ANSWER_TIMEOUT).await;
         let answer = answer.map_err(|error| format!("{target} {error}"))?;
         if !answer.status.is_success() {
             return Err(format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body)));

@@ -1,0 +1,62 @@
+//! The program with certificates and a token.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use tokio::process::Command;
+
+#[path = "../../../network-http/tests/network/certificates.rs"]
+mod certificates;
+
+fn graph(line: &str, options: &[String]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_graph"));
+    command.args(line.split(' ')).args(options).stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "real processes run in real time")]
+async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_token() {
+    // Each process has a loopback address of its own.
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    let host = Ipv4Addr::new(127, 1 + high % 250, low, 78);
+    let held = [(); 2].map(|()| TcpListener::bind((host, 0)).unwrap());
+    let [first, second] = held.map(|listener| listener.local_addr().unwrap());
+    let ca = certificates::Ca::new();
+    let (dir, files) = (ca.dir.path(), ca.sign("all", &[&host.to_string()]));
+    std::fs::write(dir.join("token"), "the-token-of-this-database").unwrap();
+    let edges: String = (0..20).map(|i| format!("v{i} v{}\n", i + 1)).collect();
+    std::fs::write(dir.join("edges"), edges).unwrap();
+    let options = [
+        ("tls-cert", files.cert),
+        ("tls-key", files.key),
+        ("tls-ca", files.ca),
+        ("token-file", dir.join("token")),
+    ];
+    let options = options.map(|(name, file)| format!("--{name}={}", file.display()));
+
+    // With one replica of each partition, a node must ask the other one for half of them.
+    let _nodes = [1, 2].map(|id| {
+        let line =
+            format!("serve --id {id} --data {id} --cluster 1={first},2={second} --partitions 4 --replicas 1");
+        graph(&line, &options).current_dir(dir).stdout(Stdio::null()).spawn().unwrap()
+    });
+    let run = async |line: &str, options: &[String]| -> Output {
+        graph(&format!("{line} --nodes {first}"), options).current_dir(dir).output().await.unwrap()
+    };
+    let loading = async {
+        while !run("load edges", &options).await.status.success() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), loading).await.expect("the edges are never loaded");
+    let compared = run("compare edges", &options).await;
+    assert!(compared.status.success(), "{compared:?}");
+
+    for (options, words) in [(&options[..3], "token"), (&options[3..], "only TLS")] {
+        let refused = run("degrees", options).await;
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(words), "{refused:?}");
+    }
+}
