@@ -20,8 +20,9 @@ use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{HeaderMap, Method, Response, StatusCode};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::capture_connection;
-use openraft_adapters::Env;
+pub use openraft_adapters::Env;
 use openraft_engine::HumanTime;
+pub use openraft_network_http::Dialer;
 use openraft_network_http::{REQUIRES_TLS_HEADER, innermost};
 
 use crate::Token;
