@@ -80,25 +80,33 @@ impl<C: RaftTypeConfig> Inner<C> {
         self.carry_out(group, work).await
     }
 
-    /// Tells the nodes that may still have a replica of a destroyed group.
+    /// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked once in a call,
+    /// and not again if it has left the cluster.
     pub(crate) async fn tell_of_destroyed(self: &Arc<Self>) {
         let destroyed: Vec<_> =
             self.lock().destroyed.iter().map(|(group, record)| (*group, record.clone())).collect();
+        let cluster = (self.parts.members)().unwrap_or_default();
+        let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
+        let mut silent = BTreeSet::new();
         for (group, record) in destroyed {
             let GroupStage::Destroyed { untold } = &record.stage else { continue };
             if untold.is_empty() {
                 continue;
             }
             let me = Replica { node_id: self.parts.node_id, store_id: record.store_id };
-            let asked = untold.iter().map(|node| {
+            let asked = untold.iter().filter(|node| !silent.contains(*node)).map(|node| {
                 let request = self.question(group, record.group_id, me, GroupQuestion::Destroyed);
-                async move {
-                    let told = self.ask(&(None, node.clone()), request, ANSWER_WITHIN).await;
-                    (!matches!(told, Ok(GroupReply::Done { .. }))).then(|| node.clone())
-                }
-                .boxed()
+                async move { (node, self.ask(&(None, node.clone()), request, ANSWER_WITHIN).await) }.boxed()
             });
-            let left: Vec<C::Node> = join_all(asked).await.into_iter().flatten().collect();
+            let (asked, mut left): (Vec<_>, _) = (asked.collect(), untold.clone());
+            for (node, answer) in join_all(asked).await {
+                match answer {
+                    Ok(GroupReply::Done { .. }) => left.retain(|other| other != node),
+                    Ok(_) => {}
+                    Err(_) => drop(silent.insert(node.clone())),
+                }
+            }
+            left.retain(|node| !(silent.contains(node) && has_left(node)));
             if left.len() == untold.len() {
                 continue;
             }

@@ -46,12 +46,12 @@ impl<C: RaftTypeConfig> Farewell<C> {
 
 impl<C: RaftTypeConfig> Inner<C> {
     /// Starts a task that asks the members of groups with which this node has lost touch, unless the last one still runs. Members
-    /// that do not answer must not delay the caller. Takes the `doubted` groups: those whose leader may have failed lately.
-    pub(crate) fn look_after_ends(self: &Arc<Self>, doubted: &mut BTreeSet<u64>) {
+    /// that do not answer must not delay the caller.
+    pub(crate) fn look_after_ends(self: &Arc<Self>) {
         if self.asks_members.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (inner, doubted) = (self.clone(), std::mem::take(doubted));
+        let (inner, doubted) = (self.clone(), std::mem::take(&mut self.lock().doubted));
         self.parts.env.spawn("group-ends", async move {
             let work = async {
                 inner.leave_again().await;

@@ -233,6 +233,8 @@ pub(crate) struct Groups<C: RaftTypeConfig> {
     pub(crate) founding: BTreeSet<u64>,
     /// The nodes that have lately not said whether they have a new group, and until when they count as silent.
     pub(crate) silent: BTreeMap<C::NodeId, Timestamp>,
+    /// The groups whose leader may have failed lately.
+    pub(crate) doubted: BTreeSet<u64>,
     /// The last group without a leader that has asked whether it is still a member.
     pub(crate) asked_last: u64,
     /// Replicas that have left lately.
@@ -348,6 +350,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
             former: BTreeMap::new(),
             founding: BTreeSet::new(),
             silent: BTreeMap::new(),
+            doubted: BTreeSet::new(),
             asked_last: OWN_GROUP,
             left: Vec::new(),
             starts_and_stops: 0,
@@ -372,6 +375,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         inner.restart_all(records, logged).await;
         inner.parts.mailboxes.answer_by(Arc::new(Desk(Arc::downgrade(&inner))));
         upkeep::spawn(&inner);
+        crate::watch::spawn(&inner);
         stuck_disk::spawn(&inner);
         crate::restoring::spawn(&inner);
         Ok(Self { inner })

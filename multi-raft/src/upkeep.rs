@@ -1,7 +1,6 @@
 //! What a node does for its groups by itself, in a round every second. For example, it removes replicas that were removed from
 //! their group, and tells other nodes of destroyed groups.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +13,6 @@ use crate::idle_logs::IdleLogs;
 use crate::leaders::Leading;
 use crate::multi::Inner;
 use crate::replica::Running;
-use crate::watch::Watched;
 
 /// How often the node looks for replicas that were removed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -45,9 +43,7 @@ impl<C: RaftTypeConfig> UpkeepRound<C> {
 pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
     let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
     inner.parts.env.spawn("group-upkeep", async move {
-        let (mut watched, mut leading, mut logs) = (Watched::default(), Leading::default(), IdleLogs::new());
-        // Groups whose leader may have failed lately.
-        let mut doubted = BTreeSet::new();
+        let (mut leading, mut logs) = (Leading::default(), IdleLogs::new());
         for round in 0_u64.. {
             let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await else { return };
             let work = async {
@@ -57,10 +53,9 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
                 }
                 inner.clear_leftovers().await;
                 inner.end_removed().await;
-                doubted.extend(watched.ask_all(inner).await);
                 if round % TELL_EVERY == 0 {
                     inner.tell_of_destroyed().await;
-                    inner.look_after_ends(&mut doubted);
+                    inner.look_after_ends();
                     inner.raise_versions().await;
                 }
                 if round % SPREAD_EVERY == 0 && inner.parts.spread_leaders {

@@ -3,6 +3,7 @@
 //! sleep, and would notice only after minutes that their follower is back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
@@ -11,6 +12,7 @@ use openraft_engine::{Replica, StoreId};
 
 use crate::multi::{Inner, OWN_GROUP};
 use crate::survey::Neighbour;
+use crate::upkeep::UpkeepRound;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -25,14 +27,24 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The same pause for leaders that are woken because a follower is back, which is less work than an election.
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
-/// What is known of the watched nodes.
-pub(crate) struct Watched<C: RaftTypeConfig>(BTreeMap<C::NodeId, Known>);
-
-impl<C: RaftTypeConfig> Default for Watched<C> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
+/// Starts the task, which ends with the groups. It is apart from the task of `upkeep`, whose work is slow just when a node has failed.
+pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
+    let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
+    inner.parts.env.spawn("group-watch", async move {
+        let mut watched = Watched(BTreeMap::new());
+        while let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await {
+            // The replicas of a store that was set back take no part in elections.
+            if !inner.parts.store.is_set_back()
+                && let Ok(doubted) = inner.changes.until_stopped(watched.ask_all(inner)).await
+            {
+                inner.lock().doubted.extend(doubted);
+            }
+        }
+    });
 }
+
+/// What is known of the watched nodes.
+struct Watched<C: RaftTypeConfig>(BTreeMap<C::NodeId, Known>);
 
 #[derive(Default)]
 struct Known {
@@ -47,7 +59,7 @@ struct Known {
 
 impl<C: RaftTypeConfig> Watched<C> {
     /// Asks all these nodes once, and tells the replicas whose leader may have failed. Returns their groups.
-    pub(crate) async fn ask_all(&mut self, inner: &Inner<C>) -> Vec<u64> {
+    async fn ask_all(&mut self, inner: &Inner<C>) -> Vec<u64> {
         let survey = inner.survey();
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
         let asked = survey.neighbours.iter().map(|(id, neighbour)| {

@@ -12,6 +12,7 @@ mod members;
 mod memory;
 mod records;
 mod releases;
+mod troubles;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
