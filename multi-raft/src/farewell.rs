@@ -4,15 +4,18 @@
 //! makes it a member again, but its data is gone. The group would keep a member that never answers.
 //!
 //! A replica that has no leader asks whether it is still a member. While it did not run, the group may have removed it. If all
-//! members that it knows have left since, or the group was destroyed, nobody tells it.
+//! members that it knows have left since, or the group was destroyed, nobody tells it. Then it asks the other nodes of the
+//! cluster too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, GroupStage, RaftTypeConfig, ReplicaOf};
-use openraft_engine::{ClusterId, Timestamp};
+use openraft_adapters::{
+    GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupStage, RaftTypeConfig, ReplicaOf,
+};
+use openraft_engine::{ClusterId, Replica, Timestamp};
 
 use crate::multi::{Inner, for_each};
 use crate::replica::{Running, Standing};
@@ -56,6 +59,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let work = async {
                 inner.leave_again().await;
                 inner.find_out_ends(doubted).await;
+                inner.end_restoring_of_removed().await;
             };
             // When the groups are shut down, it ends where it is.
             let _ = inner.changes.until_stopped(work).await;
@@ -90,17 +94,51 @@ impl<C: RaftTypeConfig> Inner<C> {
         asking.rotate_left(next);
         asking.truncate(ASK_AT_ONCE);
         self.lock().asked_last = asking.last().map_or(last, |running| running.group);
-        for_each(asking, |running| async move {
-            let (group, group_id) = (running.group, running.identity.record().group_id);
-            let admitted = running.admitted();
-            let request = self.question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);
-            match self.ask_members(running.others(), request).await {
-                // After an error it still has no leader, and asks again.
+        for_each(asking, |running| async move { self.check_member(&running, running.others()).await }).await;
+    }
+
+    /// Asks `members` whether this replica is still one, and removes it if not.
+    pub(crate) async fn check_member(
+        self: &Arc<Self>,
+        running: &Arc<Running<C>>,
+        members: Vec<Addressee<C>>,
+    ) {
+        let (group, group_id) = (running.group, running.identity.record().group_id);
+        let admitted = running.admitted();
+        let request = self.question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);
+        match self.ask_members(members, request).await {
+            // After an error it still has no leader, and asks again.
+            Some(GroupReply::Ended { group_id }) => drop(self.note_destroyed(group, group_id, None).await),
+            Some(GroupReply::NoMember) => self.remove_excluded(running, GroupStage::Removed, admitted).await,
+            _ => {}
+        }
+    }
+
+    /// Removes the replicas that wait for a snapshot in vain, because they are no members any more.
+    async fn end_restoring_of_removed(self: &Arc<Self>) {
+        let mut restoring = self.lock().restoring.clone();
+        restoring.retain(|_, record| record.group_id.is_some());
+        for_each(restoring, |(group, record)| async move {
+            let me = Replica { node_id: self.parts.node_id, store_id: record.store_id };
+            let request = self.question(group, record.group_id, me, GroupQuestion::StillMember);
+            // After an error the replica is still listed, and asks again.
+            match self.ask_members(Vec::new(), request).await {
                 Some(GroupReply::Ended { group_id }) => {
                     drop(self.note_destroyed(group, group_id, None).await)
                 }
                 Some(GroupReply::NoMember) => {
-                    self.remove_excluded(&running, GroupStage::Removed, admitted).await
+                    let inner = self.clone();
+                    let work = async move {
+                        if inner.lock().restoring.get(&group) != Some(&record) {
+                            return Ok(());
+                        }
+                        tracing::info!(
+                            group,
+                            "a replica without a snapshot is no member any more, and is removed"
+                        );
+                        inner.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
+                    };
+                    drop(self.carry_out(group, work).await);
                 }
                 _ => {}
             }
@@ -109,13 +147,18 @@ impl<C: RaftTypeConfig> Inner<C> {
     }
 
     /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none: that node may have another
-    /// group with this number.
-    async fn ask_members(
+    /// group with this number. If none of `members` gives such an answer, asks the rest of the cluster.
+    pub(crate) async fn ask_members(
         &self,
         mut members: Vec<Addressee<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
+        // Without the id of the group, a twin's answer would count.
+        let mut may_have_moved = request.group_id.is_some();
         for at in 0.. {
+            if at == members.len() && std::mem::take(&mut may_have_moved) {
+                members.extend(self.rest_of_cluster(&members));
+            }
             let Some(member) = members.get(at) else { break };
             match self.ask(member, request.clone(), ANSWER_WITHIN).await {
                 Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {

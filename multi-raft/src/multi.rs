@@ -408,7 +408,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough. Returns when the
     /// replica has received the membership; it becomes a voter by itself as soon as it has caught up. This may take any time,
     /// for example while no member runs: use a timeout of your own. [`groups`](Self::groups) says what the replica waits for.
-    /// If this node has a replica of the group already, returns that one.
+    /// If this node has a replica of the group already, returns that one. But if that one knows none of `members`, and they say
+    /// that it is no member any more, a new replica takes its place.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -439,6 +440,18 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         if members.is_empty() {
             let reason = "give the address of at least one member".to_owned();
             return Err(GroupError::Refused { group, reason });
+        }
+        if let Some(present) = self.inner.running(group) {
+            // If the caller knows only other members than the replica, the group may have gone on without it.
+            let known = present.others();
+            let is_new =
+                |node: &C::Node| *node != self.inner.parts.address && known.iter().all(|it| it.1 != *node);
+            if present.identity.record().group_id.is_some() && !present.leads() && members.iter().all(is_new)
+            {
+                let members = members.iter().map(|node| (None, node.clone())).collect();
+                self.inner.changes.until_stopped(self.inner.check_member(&present, members)).await?;
+                self.inner.may_have(group)?;
+            }
         }
         let present = self.inner.running(group);
         let running = match present {

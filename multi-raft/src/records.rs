@@ -160,9 +160,9 @@ impl<C: RaftTypeConfig> Inner<C> {
     /// replica that was never admitted leaves no trace.
     fn remember(&self, group: u64, record: GroupRecord<C::Node>) -> bool {
         let mut groups = self.lock();
+        groups.failed.remove(&group);
         match (&record.stage, record.group_id) {
             (GroupStage::Destroyed { .. }, _) => {
-                groups.failed.remove(&group);
                 groups.former.remove(&group);
                 groups.destroyed.insert(group, record);
             }

@@ -61,6 +61,13 @@ impl<C: RaftTypeConfig> Inner<C> {
         GroupRequest { group, group_id, from, cluster_name: self.parts.cluster_name.clone(), question }
     }
 
+    /// The other nodes of the cluster that are not among `known`. A group may have moved to them.
+    pub(crate) fn rest_of_cluster(&self, known: &[Addressee<C>]) -> Vec<Addressee<C>> {
+        let nodes = (self.parts.members)().unwrap_or_default().into_iter();
+        let is_new = |id, node: &_| id != self.parts.node_id && known.iter().all(|(_, other)| other != node);
+        nodes.filter(|(id, node)| is_new(*id, node)).map(|(id, node)| (Some(id), node)).collect()
+    }
+
     /// Asks one node. The error says why there is no answer.
     pub(crate) async fn ask(
         &self,
@@ -102,7 +109,11 @@ impl<C: RaftTypeConfig> Inner<C> {
         let mut without = BTreeSet::new();
         loop {
             // The members may change meanwhile.
-            let (members, mut asked_now) = (running.others(), None);
+            let (mut members, mut asked_now) = (running.others(), None);
+            // Without the id of its group, a replica could take a twin's answer for that of its own group.
+            if !without.is_empty() && running.identity.record().group_id.is_some() {
+                members.extend(self.rest_of_cluster(&members));
+            }
             let next_member = || members.get(turns.next()? % members.len().max(1)).cloned();
             let reply = if running.leads() {
                 self.do_as_leader(running, &question).await?

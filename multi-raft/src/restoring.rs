@@ -45,9 +45,14 @@ impl<C: RaftTypeConfig> Inner<C> {
         self.tell_address(&running).await;
     }
 
-    /// Waits while this node's replica of the group lacks its snapshot.
+    /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is being removed.
     pub(crate) async fn restored(&self, group: u64) -> Result<(), GroupError> {
-        while self.lock().restoring.contains_key(&group) {
+        let is_undecided = || {
+            let is_changed = self.changes.include(group);
+            let groups = self.lock();
+            groups.restoring.contains_key(&group) || (is_changed && groups.failed.contains_key(&group))
+        };
+        while is_undecided() {
             self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
         }
         Ok(())

@@ -50,3 +50,72 @@ async fn a_silent_node_is_told_of_destroyed_groups_only_while_it_is_in_the_clust
         assert_eq!(Vec::from_iter(stages), vec![GroupStage::Destroyed { untold }; 30]);
     }
 }
+
+/// While node 3 is down, the group 7 removes it, and moves from the nodes 1 and 2 to node 4. Returns these three nodes.
+async fn move_away_from_node_3(cluster: &mut Cluster, nodes: [Node; 3]) -> [Node; 3] {
+    let ([first, second, third], fourth) = (nodes, cluster.start(4).await);
+    cluster.stop(3, third).await;
+    let moved = fourth.join(7, vec![address(1)]).await.unwrap();
+    pass(5).await;
+    let leading = leader(&[&first, &second, &fourth], 7).await;
+    leading.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    first.leave(7).await.unwrap();
+    second.leave(7).await.unwrap();
+    // Until then the leader calls the removed node.
+    pass(60).await;
+    assert_eq!(voters(&moved), [4]);
+    [first, second, fourth]
+}
+
+/// A cluster in which that has happened, with its nodes that run.
+async fn moved_away(members: Vec<u64>) -> (Cluster, [Node; 3]) {
+    let mut cluster = Cluster { members, ..Cluster::default() };
+    let nodes = cluster.start_three().await;
+    seven(&nodes).await;
+    let others = move_away_from_node_3(&mut cluster, nodes).await;
+    (cluster, others)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_members_have_all_moved_learns_of_its_removal_from_the_cluster() {
+    let (mut cluster, _others) = moved_away(vec![1, 2, 3, 4]).await;
+    let third = cluster.start(3).await;
+    assert!(third.group(7).is_some(), "it does not know yet");
+    pass(30).await;
+    assert!(third.groups().is_empty() && !cluster.has_log(3), "{:?}", third.groups());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_members_have_all_moved_can_leave_at_once() {
+    let (mut cluster, _others) = moved_away(vec![1, 2, 3, 4]).await;
+    cluster.start(3).await.leave(7).await.unwrap();
+    assert!(!cluster.has_log(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_join_at_the_new_address_of_a_group_replaces_the_replica_that_it_has_removed() {
+    let (mut cluster, others) = moved_away(Vec::new()).await;
+    let third = cluster.start(3).await;
+    let old = third.group(7).unwrap().replica();
+    let new = third.join(7, vec![address(4)]).await.unwrap().replica();
+    assert_ne!(new, old);
+    pass(5).await;
+    assert_eq!(voters(&others[2].group(7).unwrap()), [3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_ever() {
+    let mut cluster = Cluster { members: vec![1, 2, 3, 4], loses_snapshots: true, ..Cluster::default() };
+    let nodes = cluster.start_three().await;
+    let [first, _, third] = seven(&nodes).await;
+    // The log keeps the membership, so the replica knows whom to ask for a snapshot.
+    write(&first, 1).await;
+    pass(1).await;
+    third.trigger().snapshot().await.unwrap();
+    third.wait(Some(Duration::from_secs(10))).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
+    let _others = move_away_from_node_3(&mut cluster, nodes).await;
+    let third = cluster.start(3).await;
+    let status = format!("{:?}", third.groups()[&7]);
+    assert!(status.contains("waits for the snapshot of another member"), "{status}");
+    tokio::time::timeout(Duration::from_secs(120), third.join(7, vec![address(4)])).await.unwrap().unwrap();
+}
