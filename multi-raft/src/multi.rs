@@ -12,7 +12,7 @@ use openraft_adapters::{
     Env, GroupNetwork, GroupQuestion, GroupRecord, GroupStage, GroupStore, MailboxMap, RaftNetworkFactory,
     RaftStateMachine, RaftTypeConfig, SnapshotStore,
 };
-use openraft_core::{Config, Raft, SharedBudget, Sleepers};
+use openraft_core::{Config, Fatal, Raft, RaftMetrics, SharedBudget, Sleepers};
 use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 use tokio::sync::{oneshot, watch};
 
@@ -163,7 +163,18 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupReplica<C> {
     }
 }
 
+/// Why the replica with these metrics has stopped, if nobody has asked it to.
+pub(crate) fn failure<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Fatal> {
+    metrics.fatal.clone().filter(|fatal| *fatal != Fatal::Stopped)
+}
+
 impl<C: RaftTypeConfig> GroupReplica<C> {
+    /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The next start of the node
+    /// starts it again.
+    pub fn failure(&self) -> Option<Fatal> {
+        failure(&self.raft.metrics().borrow())
+    }
+
     fn of(running: &Running<C>) -> Self {
         let arriving = running.arriving();
         Self {
@@ -178,7 +189,7 @@ impl<C: RaftTypeConfig> GroupReplica<C> {
 /// What a node has of a group.
 #[non_exhaustive]
 pub enum GroupStatus<C: RaftTypeConfig> {
-    /// A replica that runs.
+    /// A replica that was started. It may have [failed](GroupReplica::failure) since.
     Running(GroupReplica<C>),
     /// A replica that could not be started, or whose data could not be removed. If it only lacks its snapshot, the node keeps
     /// asking the other members for one.

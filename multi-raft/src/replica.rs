@@ -1,6 +1,7 @@
 //! One running replica.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, TaskHandle};
@@ -46,6 +47,8 @@ pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) identity: Arc<GroupIdentity<C>>,
     /// Admits other replicas while this one leads.
     pub(crate) admission: Admission<C>,
+    /// Whether the log has said that this replica has failed.
+    pub(crate) failure_is_logged: AtomicBool,
     asked: Arc<Asked>,
     arriving: Mutex<Arc<Arriving>>,
 }
@@ -264,7 +267,15 @@ impl<C: RaftTypeConfig> Inner<C> {
                 Arc::new(Arriving { standing, waiting, task: Some(parts.env.spawn("group-arrival", asking)) })
             }
         });
-        Ok(Arc::new(Running { group, raft, identity, admission, asked, arriving }))
+        Ok(Arc::new(Running {
+            group,
+            raft,
+            identity,
+            admission,
+            failure_is_logged: AtomicBool::new(false),
+            asked,
+            arriving,
+        }))
     }
 
     fn asker(

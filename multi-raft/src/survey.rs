@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::ClusterVersion;
 
-use crate::multi::{Groups, Inner};
+use crate::multi::{Groups, Inner, failure};
 use crate::replica::{Running, Standing};
 
 /// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the order of the groups.
@@ -39,6 +40,11 @@ impl<C: RaftTypeConfig> Survey<C> {
         let (group, metrics) = (running.group, running.raft.metrics());
         self.arriving.extend((running.standing() != Standing::Member).then_some(group));
         let metrics = metrics.borrow();
+        if let Some(cause) = failure(&metrics)
+            && !running.failure_is_logged.swap(true, Ordering::Relaxed)
+        {
+            tracing::error!(group, %cause, "a replica has failed; the other replicas are not affected");
+        }
         let membership = &metrics.membership.membership;
         let member = |id| Some((id, &membership.nodes().get(&id)?.node));
         let leader = metrics.current_leader.and_then(member);

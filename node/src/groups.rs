@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{AppMachine, SharedApp, WeakShared};
 use crate::replica::Replica;
-use crate::{App, Group, NodeTypeConfig, NodeTypes, Protocol, RaftNode, check};
+use crate::status::role_of;
+use crate::{App, Group, NodeTypeConfig, NodeTypes, Protocol, RaftNode, check, misfit};
 
 /// The states of the groups, as long as their replicas run.
 pub(crate) struct States<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
@@ -164,6 +165,9 @@ impl<A: Protocol> Groups<A> {
     }
 
     fn found(&self, group: u64) -> Result<Group<A>, GroupError> {
+        if let Some(cause) = self.multi()?.replica(group).and_then(|replica| replica.failure()) {
+            return Err(GroupError::Failed { group, reason: cause.to_string() });
+        }
         self.get(group).ok_or(GroupError::NoReplica { group })
     }
 
@@ -183,7 +187,7 @@ impl<A: Protocol> Groups<A> {
 pub struct GroupInfo {
     /// The number of the group.
     pub group: u64,
-    /// As [`NodeStatus::role`]; also `joining`, `failed`, and `destroyed` if the group has ended.
+    /// As [`NodeStatus::role`]; also `joining`, `failed` if it could not start or has stopped by itself, and `destroyed` if the group has ended.
     pub role: String,
     /// The term of the replica's current vote.
     pub term: u64,
@@ -226,13 +230,16 @@ pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Gro
         waiting_for,
         ..GroupInfo::default()
     };
-    let GroupReplica { raft, standing, waiting, .. } = match status {
+    let replica = match status {
         GroupStatus::Running(replica) => replica,
         GroupStatus::Failed { reason } => return of_role("failed", reason),
         _ => return of_role("destroyed", String::new()),
     };
+    let failure = replica.failure();
+    let GroupReplica { raft, standing, waiting, .. } = replica;
     let standing = standing.borrow().clone();
     match standing {
+        _ if failure.is_some() => {}
         Standing::Arriving => return of_role("joining", waiting.borrow().clone()),
         Standing::Excluded(reason) => return of_role("excluded", reason),
         Standing::Member => {}
@@ -241,15 +248,16 @@ pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Gro
     let metrics = metrics.borrow();
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids();
+    let (role, waiting_for) = match failure {
+        Some(cause) => ("failed", cause.to_string()),
+        None => (role_of(&metrics), misfit::advice(&metrics, Some(group)).unwrap_or_default()),
+    };
     GroupInfo {
         term: metrics.vote.term,
         leader: metrics.current_leader,
         learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
         voters: voters.into_iter().collect(),
         applied_index: metrics.applied.map(|log_id| log_id.index),
-        ..of_role(
-            crate::status::role_of(&metrics),
-            crate::misfit::advice(&metrics, Some(group)).unwrap_or_default(),
-        )
+        ..of_role(role, waiting_for)
     }
 }

@@ -286,6 +286,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
         let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
         shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+        let failed = groups.iter().filter(|group| group.role == "failed");
+        shown.gauge(
+            "groups_failed",
+            "Those of them whose replica could not start, or has stopped",
+            failed.count(),
+        );
         if let Some(tls) = &self.host().tls {
             let ends = tls.certificate_ends().into_iter();
             let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));

@@ -13,6 +13,8 @@ mod certificates;
 mod closing;
 #[cfg(feature = "sled")]
 mod clusters;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod group_troubles;
 #[cfg(feature = "sled")]
 mod groups;
 #[cfg(all(feature = "sled", feature = "routes"))]
