@@ -35,11 +35,21 @@ pub(crate) struct Farewell<C: RaftTypeConfig> {
     replica: ReplicaOf<C>,
     /// The members that it knew.
     members: Vec<Addressee<C>>,
-    /// When it last asked to join.
+    /// When it last asked to join, or was discarded.
     asked_at: Timestamp,
 }
 
 impl<C: RaftTypeConfig> Farewell<C> {
+    pub(crate) fn new(
+        group: u64,
+        group_id: Option<ClusterId>,
+        replica: ReplicaOf<C>,
+        members: Vec<Addressee<C>>,
+        asked_at: Timestamp,
+    ) -> Self {
+        Self { group, group_id, replica, members, asked_at }
+    }
+
     /// `None` if the replica has never asked to join since this process was started.
     pub(crate) fn of(running: &Running<C>) -> Option<Self> {
         let (group, replica, members) = (running.group, running.raft.replica(), running.others());
@@ -70,16 +80,18 @@ impl<C: RaftTypeConfig> Inner<C> {
     /// Asks for each replica that has left lately that its group removes it, if it is a member again.
     async fn leave_again(&self) {
         let left = std::mem::take(&mut self.lock().left);
-        for_each(left, |farewell| async move {
-            let Farewell { group, group_id, replica, .. } = farewell;
-            let request = self.question(group, group_id, replica, GroupQuestion::Leave);
-            let heard = self.ask_members(farewell.members.clone(), request).await.is_some();
-            let since = self.parts.env.now().since(farewell.asked_at);
-            if !(heard && since >= LATE_BY || since >= GIVEN_UP_AFTER) {
-                self.lock().left.push(farewell);
-            }
-        })
-        .await;
+        for_each(left, |farewell| self.ask_to_leave(farewell)).await;
+    }
+
+    /// Asks once, and keeps `farewell` for the next round if that may not be enough.
+    pub(crate) async fn ask_to_leave(&self, farewell: Farewell<C>) {
+        let Farewell { group, group_id, replica, .. } = farewell;
+        let request = self.question(group, group_id, replica, GroupQuestion::Leave);
+        let heard = self.ask_members(farewell.members.clone(), request).await.is_some();
+        let since = self.parts.env.now().since(farewell.asked_at);
+        if !(heard && since >= LATE_BY || since >= GIVEN_UP_AFTER) {
+            self.lock().left.push(farewell);
+        }
     }
 
     /// Removes the replicas that have no leader because they are no members any more, or their group has ended. One that was away

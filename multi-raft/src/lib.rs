@@ -86,7 +86,7 @@
 //! - `restoring`: starts replicas that have lost their snapshot.
 //! - `changes`: which groups are being created, left or destroyed.
 //! - `requests`: how a node asks others about a group. `desk`: how it answers.
-//! - `ends`: destroys a group, and tells its former members.
+//! - `ends`: destroys a group, and tells its former members. `discarding`: drops a replica without asking its group.
 //! - `idle_logs`: lets idle groups take a snapshot and purge their logs.
 //! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
 //! - [`place`]: which nodes should have which groups.
@@ -100,6 +100,7 @@ mod asker;
 mod changes;
 mod creation;
 mod desk;
+mod discarding;
 mod ends;
 mod error;
 mod farewell;

@@ -181,6 +181,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             .route("/status", get(status::<C>))
             .route("/members", get(list::<C>))
             .route("/groups", get(groups::<C>))
+            .route("/groups/{group}/discard", post(discard::<C>))
             .route("/cluster", get(cluster::<C>))
             .route("/cluster/groups", get(groups_health::<C>))
             .route("/ui", get(page))
@@ -221,7 +222,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, members/ID/replace, transfer-leader, raise-version and snapshot",
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version and snapshot",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()
@@ -419,6 +420,33 @@ async fn replace<C: NodeTypeConfig>(
     let node = held.node()?;
     let replaced = node.replace_member(id, address.as_deref()).await;
     replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+}
+
+/// Drops this node's replica of a group.
+#[cfg(feature = "sled")]
+async fn discard<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    group: Id,
+    uri: Uri,
+) -> Result<Json<serde_json::Value>, AdminError> {
+    use crate::{Discard, GroupError};
+    let Ok(Path(group)) = group else {
+        let message = "name the group by its number, as in groups/7/discard";
+        return Err(AdminError::new(AdminErrorCode::BadQuery, message));
+    };
+    let ForceQuery { force } = query(&uri, "?force=true")?;
+    let (code, error) = match held.node()?.discard(Discard { group, force }).await {
+        Ok(place) => return Ok(Json(serde_json::json!({ "kept_in": place.to_string_lossy() }))),
+        Err(error @ GroupError::Stopped) => (AdminErrorCode::Stopped, error),
+        Err(error @ GroupError::Failed { .. }) => (AdminErrorCode::OutcomeUnknown, error),
+        Err(error) => (AdminErrorCode::ChangeRefused, error),
+    };
+    Err(AdminError::new(code, error.to_string()))
+}
+
+#[cfg(not(feature = "sled"))]
+async fn discard<C: NodeTypeConfig>(_: State<Held<C>>) -> AdminError {
+    AdminError::new(AdminErrorCode::ChangeRefused, crate::groups::DISCARDS_ITSELF)
 }
 
 /// Makes a voter of a learner that has caught up.

@@ -93,7 +93,7 @@ impl Note {
 /// What a node needs to join again.
 pub(crate) struct Rejoining {
     /// `None` if the program has stores of its own.
-    dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Held while the note is written or removed.
     note_lock: Mutex<()>,
     /// Whether the node was started to be a voter.

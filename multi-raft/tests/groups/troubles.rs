@@ -119,3 +119,30 @@ async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_
     assert!(status.contains("waits for the snapshot of another member"), "{status}");
     tokio::time::timeout(Duration::from_secs(120), third.join(7, vec![address(4)])).await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_is_discarded_only_after_its_data_was_kept_and_its_group_removes_it_later() {
+    let mut cluster = Cluster::default();
+    let nodes = cluster.start_three().await;
+    let [first, ..] = seven(&nodes).await;
+    write(&first, 5).await;
+    pass(1).await;
+    cluster.router.isolate(3);
+
+    let refused = nodes[2].discard(7, |_, _| async { Err::<(), _>("no room".to_owned()) }).await;
+    assert_eq!(refused, Err(GroupError::Refused { group: 7, reason: "no room".to_owned() }));
+    assert!(nodes[2].group(7).is_some() && cluster.has_log(3));
+
+    let last = first.metrics().borrow().last_log;
+    let kept = nodes[2].discard(7, |log, _| async move { Ok(log.log_state().await.unwrap().last_log_id) });
+    assert_eq!(kept.await, Ok(last));
+    assert!(nodes[2].groups().is_empty() && !cluster.has_log(3));
+    assert_eq!(nodes[2].discard(7, |_, _| async { Ok(()) }).await, Err(GroupError::NoReplica { group: 7 }));
+
+    cluster.router.heal();
+    pass(20).await;
+    assert_eq!(voters(&first), [1, 2]);
+    nodes[2].join(7, vec![address(1)]).await.unwrap();
+    pass(5).await;
+    assert_eq!(cluster.sum(3), 5);
+}

@@ -1,8 +1,9 @@
 //! One group's trouble is its own, and an operator can see it and end it.
 
-use openraft_node::{Fatal, GroupError, Node};
+use openraft_node::{Consistency, Discard, Fatal, GroupError, Node};
 
 use crate::clusters::start;
+use crate::http::request;
 use crate::shared::{Words, addresses, end};
 
 /// Creates the group 7, and lets its `apply` panic.
@@ -30,4 +31,41 @@ async fn a_replica_whose_application_has_panicked_is_listed_with_the_cause_and_c
     );
     assert_eq!(eight.write("unharmed".to_owned()).await, Ok(1));
     end([node]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_discards_a_replica_that_has_failed_and_it_stays_away() {
+    let (dir, cluster) = (tempfile::tempdir().unwrap(), addresses(1));
+    let node = start::<Words>(dir.path(), 1, &cluster).await.unwrap();
+    poison_seven(&node).await;
+    let answer = request(node.address(), "POST", "/node/v1/groups/7/discard", &[]).await;
+    let kept_in = dir.path().join("node-1/set-aside-group-7-1");
+    assert_eq!((answer.status, &answer.json()["kept_in"]), (200, &serde_json::json!(kept_in)));
+    assert!(kept_in.is_dir() && node.groups().list().is_empty());
+    let again = request(node.address(), "POST", "/node/v1/groups/7/discard", &[]).await;
+    assert!(again.json()["message"].as_str().unwrap().contains("no replica of the group 7"), "{again:?}");
+    end([node]).await;
+
+    let node = start::<Words>(dir.path(), 1, &cluster).await.unwrap();
+    assert!(node.groups().list().is_empty());
+    end([node]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_on_what_was_kept_of_a_discarded_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1));
+    let node = node.config(|config| config.snapshot_keep_entries = 0).start().await.unwrap();
+    let seven = node.groups().lead(7).await.unwrap();
+    seven.write("in the snapshot".to_owned()).await.unwrap();
+    seven.raft().trigger().snapshot().await.unwrap();
+    seven.raft().wait(None).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
+    seven.write("in the log".to_owned()).await.unwrap();
+    assert_eq!(node.raft_node().discard(Discard::of(0)).await, Err(GroupError::Reserved));
+    let kept_in = node.raft_node().discard(Discard::of(7)).await.unwrap();
+
+    let kept = Node::<Words>::builder(1, kept_in).cluster(addresses(1)).start().await.unwrap();
+    kept.raft_node().confirm_read(Consistency::Linearizable).await.unwrap();
+    assert_eq!(kept.peek(|words| words.0.clone()), ["in the snapshot", "in the log"]);
+    end([kept, node]).await;
 }
