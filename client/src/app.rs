@@ -16,6 +16,11 @@ use crate::values;
 /// the clone while it applies new commands to the original. Commands wait until the clone is made, so a large state must be cheap
 /// to clone: keep it in a map whose clones share their content, such as `imbl::OrdMap`.
 ///
+/// [`apply`](App::apply) and [`query`](App::query) run on threads that may block, so a slow call delays only the writes and reads of
+/// its own group. It must still end: a leader that applies nothing for `stall_timeout_ms` (ten seconds) steps down, and a query
+/// keeps commands waiting. If the calls take microseconds, say so with [`APPLY_IS_QUICK`](App::APPLY_IS_QUICK) and
+/// [`QUERY_IS_QUICK`](App::QUERY_IS_QUICK): that saves a change of threads.
+///
 /// Snapshots are written and read with serde. To change this, implement [`snapshot`](App::snapshot) and
 /// [`restore`](App::restore).
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -29,10 +34,16 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// The answer to a query.
     type Answer: Send + 'static;
 
+    /// Promises that [`apply`](App::apply) never blocks, and takes well below a millisecond. The node then calls it on the threads
+    /// of its runtime. These also send the heartbeats of all groups: if the promise is broken, groups may lose their leaders.
+    const APPLY_IS_QUICK: bool = false;
+    /// The same promise for [`query`](App::query). With both, it is also given for `clone`.
+    const QUERY_IS_QUICK: bool = false;
+
     /// Executes a command. This must be deterministic: the same commands in the same order must give the same state and the same
     /// replies on every node, and again when a node replays its log. So do not use a clock, random numbers, or the order of a
-    /// hash map. If the application refuses a command, return this as the reply. A panic stops the node. It stops it again at
-    /// every start, until you start a program that does not panic.
+    /// hash map. If the application refuses a command, return this as the reply. A panic stops the node, or in another group
+    /// than the group 0 only the replica. It does so again at every start, until you start a program that does not panic.
     fn apply(&mut self, log_id: LogId<u64>, command: &Self::Command) -> Self::Reply;
 
     /// Answers a query. Commands wait until this returns.

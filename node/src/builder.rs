@@ -5,7 +5,7 @@ mod network;
 mod start;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 #[cfg(feature = "routes")]
 use axum::Router;
@@ -320,7 +320,10 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         let state = self.machine.state.clone();
-        self.condition(move |id, address| condition(&state.read(), id, address))
+        self.condition(move |id, address| match state.read_soon() {
+            Some(state) => condition(&state, id, address),
+            None => Err("the leader is busy with a slow command".to_owned()),
+        })
     }
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
@@ -347,13 +350,21 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     }
 
     /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while the function
-    /// runs.
+    /// runs, and it must not block. While a slow command is applied, the status has the fields of the call before.
     pub fn status_details(
         mut self,
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,
     ) -> Self {
         let state = self.machine.state.clone();
-        self.settings.details = Arc::new(move || details(&state.read()));
+        let last = Mutex::new(Map::new());
+        self.settings.details = Arc::new(move || {
+            let fresh = state.read_soon().map(|state| details(&state));
+            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(fresh) = fresh {
+                *last = fresh;
+            }
+            last.clone()
+        });
         self
     }
 

@@ -209,7 +209,7 @@ where
         };
         AdminError { leader: node.leader_elsewhere(), ..AdminError::new(code, error.to_string()) }
     })?;
-    let answer = served.state.read().query(query);
+    let answer = served.state.query(query).await;
     form.answer(&answer, node.leader_elsewhere()).map_err(|cause| {
         AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
     })

@@ -147,10 +147,11 @@ impl<A: App> Group<A> {
     /// The future may be dropped at any time.
     pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
         self.node.confirm_read(consistency).await?;
-        Ok(self.peek(|app| app.query(query)))
+        Ok(self.state.query(query).await)
     }
 
-    /// Calls `look` with the present state of this replica. No commands are applied meanwhile. The state may be old.
+    /// Calls `look` with the present state of this replica. The state may be old. Like
+    /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are applied.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         look(&self.state.read())
     }

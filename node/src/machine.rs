@@ -6,12 +6,14 @@
 //!
 //! In front of the application's state, a snapshot has the client sessions, if the version of the cluster knows them.
 
+mod shared;
+
 use std::any::Any;
 use std::fmt::{Debug, Display};
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{
@@ -22,46 +24,9 @@ use openraft_adapters::{
 use openraft_engine::ClusterVersion;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::shared::{SharedApp, WeakShared};
 use crate::pipe;
 use crate::{App, NodeTypes};
-
-/// The application's state. The state machine shares it with the callers that read it.
-pub(crate) struct SharedApp<A>(Arc<RwLock<A>>);
-
-impl<A> Clone for SharedApp<A> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-/// A reference that does not keep the state in memory.
-pub(crate) struct WeakShared<A>(Weak<RwLock<A>>);
-
-impl<A> WeakShared<A> {
-    pub(crate) fn upgrade(&self) -> Option<SharedApp<A>> {
-        self.0.upgrade().map(SharedApp)
-    }
-}
-
-impl<A: App> SharedApp<A> {
-    pub(crate) fn new() -> Self {
-        Self(Arc::default())
-    }
-
-    pub(crate) fn downgrade(&self) -> WeakShared<A> {
-        WeakShared(Arc::downgrade(&self.0))
-    }
-
-    /// Locks the state for reading, even if `apply` has panicked and left it half changed. Such a panic stops the node,
-    /// and a stopped node serves no linearizable reads.
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, A> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 pub(crate) struct AppMachine<A: App> {
     state: SharedApp<A>,
@@ -81,27 +46,36 @@ impl<A: App> AppMachine<A> {
 
     async fn restore(&mut self, snapshot: Snapshot<NodeTypes<A>>) -> Result<(), StorageError> {
         let (sessions, restored) = read(&snapshot).await?;
-        *self.state.write() = restored;
+        self.state.replace(restored).await;
         self.sessions = sessions;
         self.last_applied = snapshot.meta.last_log_id;
         Ok(())
     }
 
     /// Applies the entries in order with `apply`, and returns what it returns.
-    fn apply_by<T>(
+    async fn apply_by<T: Send + 'static>(
         &mut self,
-        entries: &EntryRange<NodeTypes<A>>,
-        apply: impl Fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>,
+        entries: EntryRange<NodeTypes<A>>,
+        apply: Apply<A, T>,
     ) -> Vec<T> {
-        let mut results = Vec::with_capacity(entries.len());
-        let mut state = self.state.write();
-        for entry in entries.iter() {
-            results.extend(apply(&mut self.sessions, &mut state, entry));
-            self.last_applied = Some(entry.log_id);
-        }
+        // If this panics, the state machine is not used again.
+        let (mut sessions, mut last_applied) = (std::mem::take(&mut self.sessions), self.last_applied);
+        let applying = self.state.change(move |state| {
+            let mut results = Vec::with_capacity(entries.len());
+            for entry in entries.iter() {
+                results.extend(apply(&mut sessions, state, entry));
+                last_applied = Some(entry.log_id);
+            }
+            (results, sessions, last_applied)
+        });
+        let results;
+        (results, self.sessions, self.last_applied) = applying.await;
         results
     }
 }
+
+/// Applies one entry, and returns its result if it has one.
+type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
 
 fn remedy(id: &str) -> String {
     format!(
@@ -207,10 +181,11 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     async fn apply(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Vec<A::Reply>, StorageError> {
-        Ok(self.apply_by(&entries, |_, state, entry| match &entry.payload {
+        let apply: Apply<A, _> = |_, state, entry| match &entry.payload {
             EntryPayload::Normal(command) => Some(execute(state, entry.log_id, command)),
             _ => None,
-        }))
+        };
+        Ok(self.apply_by(entries, apply).await)
     }
 
     fn keeps_sessions(&self) -> bool {
@@ -221,9 +196,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<Vec<SessionResult<NodeTypes<A>>>, StorageError> {
-        Ok(self.apply_by(&entries, |sessions, state, entry| {
-            sessions.apply(entry, |command| execute(state, entry.log_id, command))
-        }))
+        let apply: Apply<A, _> =
+            |sessions, state, entry| sessions.apply(entry, |command| execute(state, entry.log_id, command));
+        Ok(self.apply_by(entries, apply).await)
     }
 
     async fn snapshot_builder(
@@ -232,8 +207,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
         let last_log_id = self.last_applied;
         let snapshot_id = last_log_id.map_or("empty".to_owned(), |id| id.to_string());
+        let view = self.state.view().await;
         Ok(Box::new(Builder {
-            view: self.state.read().clone(),
+            view,
             sessions: self.sessions.clone(),
             meta: SnapshotMetaOf::<NodeTypes<A>> { last_log_id, membership, snapshot_id },
             snapshots: self.snapshots.clone(),
@@ -267,7 +243,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         };
         let (sessions, restored) = read(&received).await?;
         self.snapshots.install(meta).await?;
-        *self.state.write() = restored;
+        self.state.replace(restored).await;
         self.sessions = sessions;
         self.last_applied = meta.last_log_id;
         Ok(())

@@ -67,6 +67,9 @@ impl<A: App> Node<A> {
 
     /// Calls `look` with the present state of this node, and returns its result. No commands are applied meanwhile. The
     /// state may be old: call [`RaftNode::confirm_read`] before, if that matters.
+    ///
+    /// This blocks the calling thread while commands are applied. If `apply` or `look` can be slow, use [`read`](Self::read), or call
+    /// this in `spawn_blocking`.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         self.own.peek(look)
     }

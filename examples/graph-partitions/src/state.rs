@@ -58,6 +58,9 @@ impl App for State {
     type Query = Query;
     type Answer = Answer;
 
+    // Queries are not: one for the degrees reads the whole partition.
+    const APPLY_IS_QUICK: bool = true;
+
     fn apply(&mut self, _: LogId<u64>, command: &Command) {
         match command {
             Command::Plan(change) => self.plan.apply(change),

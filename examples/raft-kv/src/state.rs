@@ -59,6 +59,9 @@ impl App for KvState {
     type Query = String;
     type Answer = Option<Versioned>;
 
+    const APPLY_IS_QUICK: bool = true;
+    const QUERY_IS_QUICK: bool = true;
+
     fn apply(&mut self, log_id: LogId<u64>, command: &Command) -> Reply {
         KvState::apply(self, log_id.index, command)
     }

@@ -4,7 +4,7 @@ use openraft_node::{Consistency, Discard, Fatal, GroupError, Node};
 
 use crate::clusters::start;
 use crate::http::request;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{HELD, RELEASED, SLOW_QUERY, SLOW_WORD, Words, addresses, end};
 
 /// Creates the group 7, and lets its `apply` panic.
 async fn poison_seven(node: &Node<Words>) {
@@ -68,4 +68,35 @@ async fn a_node_starts_on_what_was_kept_of_a_discarded_replica() {
     kept.raft_node().confirm_read(Consistency::Linearizable).await.unwrap();
     assert_eq!(kept.peek(|words| words.0.clone()), ["in the snapshot", "in the log"]);
     end([kept, node]).await;
+}
+
+/// The runtime has one thread, so the test could not go on if anything blocked it.
+#[tokio::test]
+async fn a_slow_command_or_query_and_those_who_wait_for_it_block_no_thread_of_the_runtime() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1));
+    let node =
+        node.status_details(|words| [("words".to_owned(), words.0.len().into())].into_iter().collect());
+    let node = node.config(|config| config.write_timeout_ms = 60_000).start().await.unwrap();
+    let seven = node.groups().lead(7).await.unwrap();
+    assert_eq!(node.status().details["words"], 0);
+    let others_go_on = async |written| {
+        HELD.acquire().await.unwrap().forget();
+        let waiting = async { tokio::join!(node.write("next".to_owned()), node.read(0, Consistency::Stale)) };
+        let other_group = async {
+            assert_eq!(seven.write("unharmed".to_owned()).await, Ok(written));
+            let words = node.status().details["words"].clone();
+            RELEASED.add_permits(1);
+            words
+        };
+        let ((next, read), words) = tokio::join!(waiting, other_group);
+        assert_eq!(read.unwrap().as_deref(), Some(SLOW_WORD));
+        (next.unwrap(), words.as_u64().unwrap())
+    };
+
+    let slow = async { node.write(SLOW_WORD.to_owned()).await.unwrap() };
+    assert_eq!(tokio::join!(slow, others_go_on(1)), (1, (2, 0)));
+    let slow = async { node.read(SLOW_QUERY, Consistency::Stale).await.unwrap() };
+    assert_eq!(tokio::join!(slow, others_go_on(2)), (None, (3, 2)));
+    end([node]).await;
 }

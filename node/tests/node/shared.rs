@@ -7,13 +7,26 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use openraft_node::{App, LogId, Node};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 /// From a snapshot with this word, the application restores its state only as long as it is not
 /// [forgotten](OLD_WORD_IS_FORGOTTEN).
 pub(crate) const OLD_WORD: &str = "a word of an old format";
 pub(crate) static OLD_WORD_IS_FORGOTTEN: AtomicBool = AtomicBool::new(false);
 
-/// A list of words. Some commands and one query make it panic.
+/// A command and a query that add a permit to [`HELD`], and then block their thread until they get one of [`RELEASED`].
+pub(crate) const SLOW_WORD: &str = "wait";
+pub(crate) const SLOW_QUERY: usize = usize::MAX - 1;
+pub(crate) static HELD: Semaphore = Semaphore::const_new(0);
+pub(crate) static RELEASED: Semaphore = Semaphore::const_new(0);
+
+/// Panics on a thread of the runtime.
+fn hold() {
+    HELD.add_permits(1);
+    tokio::runtime::Handle::current().block_on(RELEASED.acquire()).unwrap().forget();
+}
+
+/// A list of words. One command and one query make it panic.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
@@ -25,8 +38,8 @@ impl App for Words {
 
     fn apply(&mut self, _: LogId<u64>, word: &String) -> usize {
         assert_ne!(word, "abracadabra", "a word that no state machine survives");
-        if word == "wait" {
-            tokio::runtime::Handle::current().block_on(async {});
+        if word == SLOW_WORD {
+            hold();
         }
         self.0.push(word.clone());
         self.0.len()
@@ -34,6 +47,9 @@ impl App for Words {
 
     fn query(&self, at: usize) -> Option<String> {
         assert_ne!(at, usize::MAX, "a query that no state machine answers");
+        if at == SLOW_QUERY {
+            hold();
+        }
         self.0.get(at).cloned()
     }
 

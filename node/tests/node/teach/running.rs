@@ -66,24 +66,22 @@ async fn a_command_beyond_the_limit_is_refused_at_once_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_apply_that_panics_or_blocks_on_a_future_stops_the_node_and_names_the_command() {
-    for (command, cause) in [("abracadabra", "no state machine survives"), ("wait", "Cannot start a runtime")]
-    {
-        let dir = tempfile::tempdir().unwrap();
-        let list = addresses(1);
-        let first = node::<Words>(dir.path(), 1).cluster(list.clone()).start().await.unwrap();
-        soon(first.write(command.to_owned())).await.unwrap_err();
-        let why = soon(first.stopped()).await.to_string();
-        explained(
-            &why,
-            "App::apply panicked at entry …, on the command …: … run a program whose apply answers this command",
-        );
-        assert!(why.contains(command) && why.contains(cause), "{why}");
-        assert!(first.shutdown().await.is_err());
-        let again = node::<Words>(dir.path(), 1).cluster(list).start().await.unwrap();
-        let why = soon(again.stopped()).await.to_string();
-        assert!(why.contains(command) && why.contains(cause), "{why}");
-    }
+async fn an_apply_that_panics_stops_the_node_and_names_the_command() {
+    let (command, cause) = ("abracadabra", "no state machine survives");
+    let dir = tempfile::tempdir().unwrap();
+    let list = addresses(1);
+    let first = node::<Words>(dir.path(), 1).cluster(list.clone()).start().await.unwrap();
+    soon(first.write(command.to_owned())).await.unwrap_err();
+    let why = soon(first.stopped()).await.to_string();
+    explained(
+        &why,
+        "App::apply panicked at entry …, on the command …: … run a program whose apply answers this command",
+    );
+    assert!(why.contains(command) && why.contains(cause), "{why}");
+    assert!(first.shutdown().await.is_err());
+    let again = node::<Words>(dir.path(), 1).cluster(list).start().await.unwrap();
+    let why = soon(again.stopped()).await.to_string();
+    assert!(why.contains(command) && why.contains(cause), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
