@@ -1,5 +1,6 @@
 //! The status of a node, and the reason if it cannot serve.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{RaftMetrics, ReadIndexError, ReadPolicy, ServerState};
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::{GroupStatus, Standing};
-use openraft_network_http::{SnapshotTransfer, Troubles};
+use openraft_network_http::SnapshotTransfer;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -448,9 +449,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
     }
 
+    /// The peers that this replica cannot reach, or that refuse its messages.
+    fn troubles(&self) -> BTreeMap<u64, NetworkError> {
+        let group = self.replica.group().unwrap_or(0);
+        self.host().troubles.as_ref().map(|troubles| troubles.of_group(group)).unwrap_or_default()
+    }
+
     /// The members that the network cannot reach or that do not answer the leader, each with the reason if it is known.
     fn missing(&self, metrics: &RaftMetrics<C>) -> Vec<String> {
-        let troubles = self.host().troubles.as_ref().map(Troubles::list).unwrap_or_default();
+        let troubles = self.troubles();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
         let nodes = metrics.membership.membership.nodes();
         let others = nodes.keys().filter(|id| **id != metrics.id);
@@ -485,7 +492,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
             }
             (None, Standing::Member) => {
-                let troubles = self.host().troubles.as_ref().map(Troubles::list).unwrap_or_default();
+                let troubles = self.troubles();
                 let waits = metrics.followers.iter().filter_map(|(id, follower)| match troubles.get(id) {
                     _ if !follower.reachable => Some(format!("for node {id}, from which no answer comes")),
                     Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),

@@ -137,6 +137,15 @@ impl<NID: NodeId> Troubles<NID> {
         outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble()?))).collect()
     }
 
+    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
+    pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
+        let outages = lock(&self.0);
+        outages
+            .iter()
+            .filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble_of(group)?)))
+            .collect()
+    }
+
     /// The approximate time for a message to each peer and its answer.
     pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
         let outages = lock(&self.0);

@@ -132,6 +132,12 @@ impl Outage {
         state.trouble.clone().or_else(|| state.rejected.values().next().cloned())
     }
 
+    /// Like [`trouble`](Self::trouble), without what the peer rejects in other groups than this one.
+    pub(crate) fn trouble_of(&self, group: u64) -> Option<NetworkError> {
+        let state = lock(&self.state);
+        state.trouble.clone().or_else(|| state.rejected.get(&group).cloned())
+    }
+
     /// The peer is connected, but rejects the messages of this group.
     pub(crate) fn rejected(&self, group: u64, error: &NetworkError) {
         let mut state = lock(&self.state);
@@ -166,6 +172,15 @@ pub(crate) struct Acceptance {
     taken: AtomicU64,
     /// Whether it has rejected messages since then.
     rejecting: AtomicBool,
+}
+
+impl Drop for Acceptance {
+    /// This node sends the replica nothing more, for example because it has left the group. Nothing else would end the rejection.
+    fn drop(&mut self) {
+        if *self.rejecting.get_mut() {
+            lock(&self.outage.state).rejected.remove(&self.group);
+        }
+    }
 }
 
 impl Acceptance {
@@ -239,6 +254,17 @@ mod tests {
         other.taken(8);
         assert_eq!(outage.trouble(), Some(error));
         one.taken(8);
+        assert_eq!(outage.trouble(), None);
+    }
+
+    #[test]
+    fn a_rejection_is_the_trouble_of_one_group_and_ends_when_nothing_more_is_sent() {
+        let (outage, _, error) = outage();
+        let outage = Arc::new(outage);
+        let seven = Acceptance::new(outage.clone(), 7);
+        seven.rejected(&error);
+        assert_eq!((outage.trouble_of(0), outage.trouble_of(7)), (None, Some(error)));
+        drop(seven);
         assert_eq!(outage.trouble(), None);
     }
 
