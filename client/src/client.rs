@@ -64,6 +64,7 @@ pub struct Client<A: Protocol> {
     within: Duration,
     targets: Arc<Targets>,
     sessions: Arc<Sessions>,
+    requires_sessions: bool,
     app: PhantomData<fn() -> A>,
 }
 
@@ -76,6 +77,7 @@ impl<A: Protocol> Clone for Client<A> {
             within: self.within,
             targets: self.targets.clone(),
             sessions: self.sessions.clone(),
+            requires_sessions: self.requires_sessions,
             app: PhantomData,
         }
     }
@@ -99,6 +101,7 @@ impl<A: Protocol> Client<A> {
             token: None,
             within: WITHIN,
             sessions: Arc::default(),
+            requires_sessions: false,
             app: PhantomData,
         }
     }
@@ -130,6 +133,13 @@ impl<A: Protocol> Client<A> {
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within: within.min(LONGEST), ..self }
+    }
+
+    /// Lets [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster has no sessions. By default, the client then
+    /// logs a warning once a minute, and writes without one.
+    #[must_use]
+    pub fn require_sessions(self) -> Self {
+        Self { requires_sessions: true, ..self }
     }
 
     /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied it.
@@ -183,7 +193,7 @@ impl<A: Protocol> Client<A> {
     async fn session(&self, end: Timestamp) -> Result<Lent<'_>, WriteError> {
         let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
-            if let Some(lent) = self.sessions.lend() {
+            if let Some(lent) = self.sessions.lend(self.requires_sessions) {
                 return Ok(lent);
             }
             let reason = match self.ask("session", Bytes::new(), end, &mut refusal).await {
@@ -191,8 +201,11 @@ impl<A: Protocol> Client<A> {
                     Ok(id) => return Ok(self.sessions.opened(id)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
                 },
-                Err(ErrorBody { code: Code::NoSessions | Code::UnknownRoute, .. }) => {
-                    self.sessions.note_none();
+                Err(ErrorBody { code: Code::NoSessions | Code::UnknownRoute, message, .. }) => {
+                    if self.requires_sessions {
+                        return Err(WriteError::NoSessions { reason: message });
+                    }
+                    self.sessions.note_none(&message);
                     continue;
                 }
                 // If a session was opened without an answer, it expires.

@@ -41,11 +41,11 @@ impl Sessions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` if a session must be opened first.
-    pub(crate) fn lend(&self) -> Option<Lent<'_>> {
+    /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the cluster has lately had none.
+    pub(crate) fn lend(&self, is_required: bool) -> Option<Lent<'_>> {
         let mut known = self.lock();
         let now = Instant::now();
-        if known.none_until.is_some_and(|until| now < until) {
+        if !is_required && known.none_until.is_some_and(|until| now < until) {
             return Some(Lent { session: None, sessions: self });
         }
         // The last one was used last. If that was long ago, none of them may be used.
@@ -61,9 +61,16 @@ impl Sessions {
         Lent { session: Some(Session { id, last: 0, used: Instant::now() }), sessions: self }
     }
 
-    /// The cluster has no sessions.
-    pub(crate) fn note_none(&self) {
-        self.lock().none_until = Some(Instant::now() + ASK_AGAIN);
+    /// The cluster has no sessions, for this reason.
+    pub(crate) fn note_none(&self, reason: &str) {
+        let now = Instant::now();
+        // Writes that have asked at the same time warn once.
+        if self.lock().none_until.replace(now + ASK_AGAIN).is_none_or(|until| until <= now) {
+            tracing::warn!(
+                reason,
+                "the client writes without a session, so it cannot repeat a write that gets no answer"
+            );
+        }
     }
 }
 

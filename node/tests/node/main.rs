@@ -20,7 +20,7 @@ mod groups;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
 mod http;
-#[cfg(feature = "sled")]
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod new_clusters;
 #[cfg(feature = "sled")]
 mod offline;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use openraft_node::{ClusterVersion, Node, WriteError};
+use openraft_node::{Client, ClusterVersion, Node, WriteError};
 
 use crate::clusters::three;
 use crate::shared::{Words, addresses, end};
@@ -41,7 +41,8 @@ async fn formed_without_a_leader(dir: &Path) -> Vec<(u64, String)> {
 async fn start(dir: &Path, cluster: &[(u64, String)], ids: &[u64]) -> Vec<Node<Words>> {
     let mut nodes = Vec::new();
     for id in ids {
-        nodes.push(crate::clusters::start(dir, *id, cluster).await.unwrap());
+        let node = Node::<Words>::builder(*id, dir.join(format!("node-{id}"))).cluster(cluster.to_vec());
+        nodes.push(node.serve_clients().start().await.unwrap());
     }
     nodes
 }
@@ -67,7 +68,7 @@ async fn a_later_leader_gives_sessions_although_a_node_that_formed_the_cluster_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_an_earlier_release_may_have_run_keeps_its_version() {
+async fn a_cluster_that_an_earlier_release_may_have_run_keeps_its_version_and_a_client_may_refuse_it() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = formed_without_a_leader(dir.path()).await;
     for id in 1..=3 {
@@ -77,5 +78,11 @@ async fn a_cluster_that_an_earlier_release_may_have_run_keeps_its_version() {
     let answer = first_answer(async || nodes[0].open_session().await).await;
     assert!(matches!(answer, Err(WriteError::NoSessions { .. })), "{answer:?}");
     assert_eq!(nodes[0].status().cluster_version, Some(ClusterVersion::FIRST.0));
+
+    let client = Client::<Words>::connect([nodes[0].address()]).within(Duration::MAX);
+    assert_eq!(client.write("without a session".to_owned()).await, Ok(1));
+    let refused = client.clone().require_sessions().write("never".to_owned()).await;
+    assert!(matches!(refused, Err(WriteError::NoSessions { .. })), "{refused:?}");
+    assert_eq!(client.write("the second".to_owned()).await, Ok(2));
     end(nodes).await;
 }
