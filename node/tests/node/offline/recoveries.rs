@@ -39,7 +39,14 @@ async fn words_served(dir: &Path) -> usize {
 
 /// Changes the file below `dir` that has `text`. `change` gets its content, and the place of the text.
 fn damage(dir: &Path, text: &str, change: impl FnOnce(&mut Vec<u8>, usize)) {
-    let place = |bytes: &[u8]| bytes.windows(text.len()).position(|found| found == text.as_bytes());
+    let text = text.as_bytes();
+    // In the log, the last 8 bytes of each sector are a stamp, which may split the text.
+    let place = |bytes: &[u8]| {
+        (0..bytes.len()).filter(|at| bytes[*at] == text[0]).find(|at| {
+            let unstamped = (*at..bytes.len()).filter(|at| at % 512 < 504).map(|at| &bytes[at]);
+            bytes[*at..].starts_with(text) || (at % 512 < 504 && unstamped.take(text.len()).eq(text))
+        })
+    };
     let mut files = contents(dir).into_iter();
     let (at, path, mut bytes) = files.find_map(|(path, bytes)| Some((place(&bytes)?, path, bytes))).unwrap();
     change(&mut bytes, at);
