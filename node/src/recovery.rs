@@ -138,7 +138,7 @@ impl Survivor {
         Ok(Self {
             id: examination.id,
             cluster: examination.cluster.clone(),
-            last_log_id: own.last_log_id.max(own.snapshot),
+            last_log_id: own.reach(),
             committed: own.committed.max(own.snapshot),
             snapshot: own.snapshot,
             members: own.members,

@@ -20,6 +20,20 @@ use crate::format;
 use crate::marker::{NextIdentity, Stage};
 use crate::store::{SledStore, draw_id};
 
+/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the installation of the
+/// snapshot and the purge that follows it. The terms do not show this: the log may end with entries of a later leader (paper, figure 8).
+fn replacing<C: RaftTypeConfig>(
+    state: &LogState<C>,
+    covered: Option<LogId<C::NodeId>>,
+) -> Option<LogId<C::NodeId>> {
+    covered.filter(|covered| {
+        let start = state.leader_starts.iter().rfind(|start| start.index <= covered.index);
+        let is_held = covered.index < state.last_log_id.next_index()
+            && start.is_some_and(|start| start.leader_id == covered.leader_id);
+        covered.index >= state.purged.next_index() && !is_held
+    })
+}
+
 impl<C: RaftTypeConfig> SledStore<C> {
     /// The groups in this store, in ascending order.
     ///
@@ -42,12 +56,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     fn membership_of(&self, group: u64, state: &LogState<C>) -> StoredMembershipOf<C> {
-        let snapshot = self.snapshots(group).current().map(|snapshot| snapshot.meta.membership);
-        state
-            .memberships
-            .iter()
-            .cloned()
-            .chain(snapshot)
+        let snapshot = self.snapshots(group).current().map(|snapshot| snapshot.meta);
+        let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
+        let logged = state.memberships.last().filter(|_| !is_replaced).cloned();
+        logged
+            .into_iter()
+            .chain(snapshot.map(|meta| meta.membership))
             .max_by_key(|stored| stored.log_id)
             .unwrap_or_default()
     }
@@ -189,12 +203,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
             return Ok(());
         }
         let snapshot = self.snapshots(group).current().and_then(|snapshot| snapshot.meta.last_log_id);
-        let last = state.last_log_id.max(snapshot);
-        if let Some(covered) = snapshot.filter(|covered| Some(*covered) > state.last_log_id) {
-            // A crash came between the installation of a snapshot and the purge that follows it.
-            if state.last_log_id.next_index() > covered.index + 1 {
-                // These entries are of an earlier leader than the snapshot's last one, and so were never committed.
-                flushed(|io| log.truncate(covered.index + 1, io)).await?;
+        let replaced = replacing(&state, snapshot);
+        let last = replaced.or(state.last_log_id);
+        if let Some(covered) = replaced {
+            // What the snapshot does not cover of this log was never committed.
+            if state.purged.next_index() < state.last_log_id.next_index() {
+                flushed(|io| log.truncate(state.purged.next_index(), io)).await?;
             }
             flushed(|io| log.purge(covered, io)).await?;
         }

@@ -211,7 +211,7 @@ impl Kept {
         covered: Option<Id>,
     ) -> Option<Self> {
         let first = covered.next_index();
-        let mut end = own.last_log_id.max(covered).next_index();
+        let mut end = own.replacing_snapshot().or(own.last_log_id).max(covered).next_index();
         let mut fills: Vec<(Range<u64>, usize)> = Vec::new();
         let damaged =
             own.damaged_entries.iter().flat_map(|damaged| damaged.start.max(first)..damaged.end.min(end));
@@ -259,7 +259,21 @@ impl Examination {
 impl GroupExamination {
     /// The last entry of log or snapshot, whether it can be read or not.
     pub(super) fn reach(&self) -> Option<Id> {
-        self.last_log_id.max(self.snapshot)
+        self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))
+    }
+
+    /// The last entry of a sound snapshot to which the log does not lead. The log counts for nothing then, even if it ends with
+    /// entries of a later leader.
+    fn replacing_snapshot(&self) -> Option<Id> {
+        self.sound_snapshot().filter(|covered| {
+            covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
+        })
+    }
+
+    fn in_log(&self, index: u64) -> Option<Id> {
+        let starts = self.leader_starts.partition_point(|start| start.index <= index);
+        let start = self.leader_starts[..starts].last()?;
+        (index < self.last_log_id.next_index()).then_some(Id { index, ..*start })
     }
 
     /// The last entry that can be read, in the log or as a part of the snapshot.
@@ -268,17 +282,17 @@ impl GroupExamination {
         let damaged_end = self.damaged_entries.last().filter(|damaged| damaged.end == end);
         let last = damaged_end.map_or(end, |damaged| damaged.start).checked_sub(1);
         let in_log = last.filter(|last| self.can_read(*last)).and_then(|last| self.log_id_at(last));
-        in_log.max(self.sound_snapshot()).max(self.purged.filter(|_| self.has_own_snapshot))
+        let last = self.replacing_snapshot().or(in_log.max(self.sound_snapshot()));
+        last.max(self.purged.filter(|_| self.has_own_snapshot))
     }
 
     /// The log id at `index`, if the log has it, or the snapshot or the purged entries end there.
     pub(super) fn log_id_at(&self, index: u64) -> Option<Id> {
-        let in_log = || {
-            let starts = self.leader_starts.partition_point(|start| start.index <= index);
-            let start = self.leader_starts[..starts].last()?;
-            (index < self.last_log_id.next_index()).then_some(Id { index, ..*start })
-        };
-        [self.snapshot, self.purged].into_iter().flatten().find(|id| id.index == index).or_else(in_log)
+        [self.snapshot, self.purged]
+            .into_iter()
+            .flatten()
+            .find(|id| id.index == index)
+            .or_else(|| self.in_log(index))
     }
 
     pub(super) fn holds(&self, id: Id) -> bool {

@@ -221,3 +221,10 @@ fn groups_in_which_the_node_was_still_catching_up_are_named() {
     assert!(found.choices[0].cautions[0].starts_with("group 7: this node was no voter"), "{found:?}");
     assert!(found.choices[0].changes[0].starts_with("group 8: it is left out"), "{found:?}");
 }
+
+#[test]
+fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_later() {
+    let replaced = || log(0, 20).next_term(10).with_snapshot(15);
+    assert_eq!(fate(replaced(), None), Fate::Kept(Kept { cut: 16..16, ..upto(15) }));
+    assert_eq!(compare([replaced()], [log(0, 17)]).best, Some(1));
+}

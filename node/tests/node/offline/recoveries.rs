@@ -210,3 +210,42 @@ async fn damage_in_one_group_costs_no_other_group_anything() {
     end([node]).await;
     assert_eq!(words_served(dir).await, 1);
 }
+
+/// A crash came after a snapshot was installed. The log still has entries that were never committed, of a later term than the
+/// snapshot's last entry (paper, figure 8).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
+    use openraft_adapters::{Entry, EntryPayload, EntryRange, IdentityStore, flushed};
+    use openraft_engine::{BasicNode, LogId, Membership, StoreId, StoredMembership, Vote};
+    openraft_adapters::declare_raft_types!(T: D = String);
+    // The log ends before the snapshot, and behind it.
+    for stale in [1, 10] {
+        let dir = tempfile::tempdir().unwrap();
+        written(dir.path(), true).await;
+        {
+            let store = openraft_storage_sled::SledStore::<T>::open_existing(dir.path()).unwrap();
+            let old = store.snapshots(0).current().unwrap();
+            let state = old.source.read_at(0, old.source.len() as usize).await.unwrap();
+            let (mut meta, log) = (old.meta, store.log(0));
+            let last = meta.last_log_id.unwrap();
+            let (term, next) = (last.leader_id.term, last.index + 1);
+            flushed(|io| log.truncate(next, io)).await.unwrap();
+            flushed(|io| log.save_vote(Vote::new_committed(term + 2, 3).into(), io)).await.unwrap();
+            let blank = |index| Entry::new(LogId::new(term + 1, 2, index), EntryPayload::Blank);
+            let entries = EntryRange::from_entries((next..next + stale).map(blank).collect());
+            flushed(|io| log.append(entries, io)).await.unwrap();
+
+            let stores = [store.identity().replica.store_id, StoreId(2), StoreId(3)];
+            let nodes = crate::shared::listeners(3).into_iter().zip(stores);
+            let three =
+                Membership::new_initial(nodes.map(|((id, at, _), store)| (id, store, BasicNode::new(at))));
+            let three = three.with_version(meta.membership.membership.version());
+            let covered = LogId { index: next + 3, ..last };
+            (meta.last_log_id, meta.membership) = (Some(covered), StoredMembership::new(covered, three));
+            meta.snapshot_id = "installed".to_owned();
+            store.snapshots(0).write(meta, state).await.unwrap();
+        }
+        Survivor::open(dir.path()).await.unwrap().found_new_cluster(None).await.unwrap();
+        assert_eq!(words_served(dir.path()).await, 10);
+    }
+}
