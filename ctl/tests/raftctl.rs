@@ -219,6 +219,9 @@ async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has
     let (nodes, _) = cluster(dir.path()).await;
     nodes[0].write(1).await.unwrap();
     let raft = nodes[0].raft();
+    // No membership stays in the log.
+    nodes[0].raft_node().raise_version(None).await.unwrap();
+    nodes[0].raft_node().confirm_read(openraft_node::Consistency::Linearizable).await.unwrap();
     raft.trigger().snapshot().await.unwrap();
     while raft.metrics().borrow().purged.is_none() {
         raft.trigger().purge().await.unwrap();

@@ -58,7 +58,13 @@ impl<C: RaftTypeConfig> SledStore<C> {
     fn membership_of(&self, group: u64, state: &LogState<C>) -> StoredMembershipOf<C> {
         let snapshot = self.snapshots(group).current().map(|snapshot| snapshot.meta);
         let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
-        let logged = state.memberships.last().filter(|_| !is_replaced).cloned();
+        // A program that keeps its own snapshots has none here, and the log remembers the last membership that it has purged.
+        let logged = state
+            .memberships
+            .last()
+            .cloned()
+            .or_else(|| self.log(group).last_membership())
+            .filter(|_| !is_replaced);
         logged
             .into_iter()
             .chain(snapshot.map(|meta| meta.membership))

@@ -51,9 +51,7 @@ pub(crate) async fn examine(
         Err(error) => found.damage.push(error.to_string()),
     }
     if let Ok(stated) = store.membership(group).await {
-        // If the snapshot is lost, the log may still remember a membership that it has purged.
-        let purged = log.last_membership().filter(|purged| purged.log_id > stated.log_id);
-        found.members = members(&purged.unwrap_or(stated).membership);
+        found.members = members(&stated.membership);
     }
     if found.damage.len() > DESCRIBED {
         let more = found.damage.len() - DESCRIBED;
