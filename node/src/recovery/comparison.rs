@@ -152,6 +152,10 @@ impl Choice {
             format!("perhaps all that {dir} has: one of the two has lost the id of the group")
         } else if own.group_id != theirs.group_id {
             format!("all that {dir} has: that is another group with the same number")
+        } else if !own.is_of_same_group(theirs) {
+            format!(
+                "perhaps all that {dir} has: both have lost the id of the group, and they know no common member"
+            )
         } else if last > kept && theirs.holds(kept) {
             format!("{} of {dir}", entries(&(Some(kept).next_index()..Some(last).next_index())))
         } else if last > kept {

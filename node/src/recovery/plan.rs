@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use openraft_engine::{LogId, LogIdOptionExt};
 
-use crate::{Examination, GROUP, GroupExamination, LogFault};
+use crate::{Examination, GROUP, GroupExamination, LogFault, MemberStatus};
 
 type Id = LogId<u64>;
 
@@ -58,7 +58,7 @@ impl Plan {
     pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
         let fate = |group: &GroupExamination| {
             let same = sources.iter().enumerate().filter_map(|(source, other)| {
-                let found = other.group(group.group).filter(|found| found.group_id == group.group_id)?;
+                let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
                 own.is_of_same_cluster(other).then_some((source, found))
             });
             (group.group, Fate::of(group, &same.collect::<Vec<_>>()))
@@ -257,6 +257,13 @@ impl Examination {
 }
 
 impl GroupExamination {
+    /// If both have lost the id of the group, the ids of the members' stores show it: each belongs to one group.
+    pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
+        let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
+        self.group_id == other.group_id
+            && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
+    }
+
     /// The last entry of log or snapshot, whether it can be read or not.
     pub(super) fn reach(&self) -> Option<Id> {
         self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))

@@ -228,3 +228,18 @@ fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_la
     assert_eq!(fate(replaced(), None), Fate::Kept(Kept { cut: 16..16, ..upto(15) }));
     assert_eq!(compare([replaced()], [log(0, 17)]).best, Some(1));
 }
+
+#[test]
+fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
+    let on = |store: &str, mut group: GroupExamination| {
+        group.members[0].store_id = Some(store.to_owned());
+        group
+    };
+    let own = || [log(0, 3), on("first", log(7, 20).damaged(5..6))];
+    let filled = |store| {
+        let plan = Plan::of(&dir("a", own()), &[&dir("b", [log(0, 3), on(store, log(7, 10))])]);
+        plan.last_kept(7)
+    };
+    assert_eq!((filled("first"), filled("twin")), (Some(id(1, 20)), Some(id(1, 4))));
+    assert_eq!(compare([log(0, 3), on("first", log(7, 20))], [log(0, 3), on("twin", log(7, 10))]).best, None);
+}
