@@ -22,6 +22,16 @@ pub struct GroupRecord<N: Node> {
     pub stage: GroupStage<N>,
 }
 
+impl<N: Node> GroupRecord<N> {
+    /// The id of the group that has admitted the replica, or that it asks to.
+    pub fn named_group(&self) -> Option<ClusterId> {
+        match self.stage {
+            GroupStage::Asking { group_id, .. } => Some(group_id),
+            _ => self.group_id,
+        }
+    }
+}
+
 /// What becomes of a replica when its node starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]

@@ -50,7 +50,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
                     let members = running.map(|running| running.others()).unwrap_or_default();
                     let farewell = inner.forget_replica(group).await?.map(|record| {
                         let replica = Replica { node_id: inner.parts.node_id, store_id: record.store_id };
-                        Farewell::new(group, record.group_id, replica, members, inner.parts.env.now())
+                        Farewell::new(group, record.named_group(), replica, members, inner.parts.env.now())
                     });
                     Ok((kept, farewell))
                 }

@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> Inner<C> {
                 None if has_failed => {
                     let records =
                         inner.parts.store.records().map_err(|error| GroupError::failed(group, error))?;
-                    records.get(&group).and_then(|record| record.group_id)
+                    records.get(&group).and_then(GroupRecord::named_group)
                 }
                 None if former.is_some() => former,
                 None => return Ok(()),
@@ -119,19 +119,34 @@ impl<C: RaftTypeConfig> Inner<C> {
         }
     }
 
-    /// Whether a node at one of these addresses has another group than the one with this number that this node knows to have
+    /// Fails unless a node at one of these addresses has another group than the one with this number that this node knows to have
     /// ended. That one was a twin then, and the node may join the other.
-    pub(crate) async fn outlives_twin(&self, group: u64, members: &[C::Node]) -> bool {
-        let ended = self.lock().destroyed.get(&group).cloned();
-        // The record is needed until all former members are told.
-        let is_told = |record: &GroupRecord<_>| record.stage == GroupStage::Destroyed { untold: Vec::new() };
-        let Some(ended) = ended.filter(is_told).and_then(|record| record.group_id) else { return false };
+    pub(crate) async fn check_outlives_twin(
+        &self,
+        group: u64,
+        members: &[C::Node],
+    ) -> Result<(), GroupError> {
+        let record = self.lock().destroyed.get(&group).cloned();
+        let Some(GroupRecord { group_id: Some(ended), stage: GroupStage::Destroyed { untold }, .. }) = record
+        else {
+            return Err(GroupError::Destroyed { group });
+        };
         let members: Vec<_> = members.iter().map(|node| (None, node.clone())).collect();
         let asked: Vec<_> =
             members.iter().map(|member| self.inquire(member, group, ANSWER_WITHIN).boxed()).collect();
-        let answers = join_all(asked).await;
-        answers
-            .iter()
-            .any(|answer| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended))
+        let is_other =
+            |answer: &_| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended);
+        if !join_all(asked).await.iter().any(is_other) {
+            return Err(GroupError::Destroyed { group });
+        }
+        if untold.is_empty() {
+            return Ok(());
+        }
+        // The record is needed until all former members are told.
+        let reason = format!(
+            "this node has destroyed another group with this number, and has not yet told {untold:?}. Ask again when they \
+             have answered, or were removed from the cluster"
+        );
+        Err(GroupError::Timeout { group, reason })
     }
 }

@@ -38,11 +38,7 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
 
     /// The id of the group that has admitted the replica, or that it asks to.
     pub(crate) fn group_id(&self) -> Option<ClusterId> {
-        let record = self.lock();
-        match record.stage {
-            GroupStage::Asking { group_id, .. } => Some(group_id),
-            _ => record.group_id,
-        }
+        self.lock().named_group()
     }
 
     /// Records which group the replica asks to admit it. This must be durable before the first request.

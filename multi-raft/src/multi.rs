@@ -445,7 +445,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     async fn join_as(&self, group: u64, members: Vec<C::Node>, promote: bool) -> Result<Raft<C>, GroupError> {
         self.inner.restored(group).await?;
         match self.inner.may_have(group) {
-            Err(GroupError::Destroyed { .. }) if self.inner.outlives_twin(group, &members).await => {}
+            Err(GroupError::Destroyed { .. }) => self.inner.check_outlives_twin(group, &members).await?,
             other => other?,
         }
         if members.is_empty() {

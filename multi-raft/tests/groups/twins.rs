@@ -205,3 +205,38 @@ async fn a_replica_takes_no_snapshot_from_a_twin() {
     pass(60).await;
     assert_eq!(cluster.sum(3), 21, "{:?}", third.groups());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_asked_a_twin_whose_node_is_lost_is_discarded_and_joins_the_first_group() {
+    let mut cluster = Cluster::default();
+    let [first, second, third] = cluster.start_three().await;
+    let (group, _) = (first.lead(7).await.unwrap(), third.lead(7).await.unwrap());
+    cluster.router.set_faults(only_the_first_message_of(3));
+    let _ = tokio::time::timeout(Duration::from_secs(1), second.join(7, vec![address(3), address(1)])).await;
+    cluster.crash(3, third).await;
+    pass(60).await;
+    assert!(matches!(cluster.stage(2), Some(GroupStage::Asking { .. })));
+    second.discard(7, |_, _| async { Ok(()) }).await.unwrap();
+    second.join(7, vec![address(1)]).await.unwrap();
+    pass(60).await;
+    assert_eq!(voters(&group), [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_joins_the_first_group_once_the_lost_member_of_its_twin_has_left_the_cluster() {
+    let mut cluster = Cluster::default();
+    let [first, second, third] = cluster.start_three().await;
+    let _groups = (first.lead(7).await.unwrap(), third.lead(7).await.unwrap());
+    second.join_as_learner(7, vec![address(3)]).await.unwrap();
+    cluster.crash(2, second).await;
+    third.destroy(7).await.unwrap();
+    pass(60).await;
+    let waits = third.join(7, vec![address(1)]).await.unwrap_err().to_string();
+    assert!(waits.contains("has not yet told") && waits.contains(&address(2).addr), "{waits}");
+
+    cluster.stop(3, third).await;
+    cluster.members = [1, 3].into();
+    let third = cluster.start(3).await;
+    pass(60).await;
+    third.join(7, vec![address(1)]).await.unwrap();
+}

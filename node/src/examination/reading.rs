@@ -32,7 +32,7 @@ pub(crate) async fn examine(
     };
     let mut found = GroupExamination {
         group,
-        group_id: record.and_then(|record| record.group_id).map(|id| id.to_string()),
+        group_id: record.and_then(GroupRecord::named_group).map(|id| id.to_string()),
         has_ended: record.is_some_and(|record| has_ended(record) && !is_in_doubt(record)),
         ..GroupExamination::default()
     };
