@@ -4,7 +4,7 @@
 //! that it is quick, and whoever has to wait for it holds no thread meanwhile.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, TryLockError, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, TryLockError, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -24,6 +24,8 @@ struct Locked<A> {
     state: RwLock<A>,
     /// Tasks wait here for their turn, so that they find `state` free.
     turns: Arc<tokio::sync::RwLock<()>>,
+    /// The runtime that applies commands.
+    runtime: OnceLock<Handle>,
 }
 
 impl<A> Clone for SharedApp<A> {
@@ -46,7 +48,7 @@ impl<A: App> SharedApp<A> {
 
     pub(crate) fn new() -> Self {
         let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
-        Self(Arc::new(Locked { state: RwLock::default(), turns }))
+        Self(Arc::new(Locked { state: RwLock::default(), turns, runtime: OnceLock::new() }))
     }
 
     pub(crate) fn downgrade(&self) -> WeakShared<A> {
@@ -91,14 +93,31 @@ impl<A: App> SharedApp<A> {
         is_quick: bool,
         look: impl FnOnce(&A) -> T + Send + 'static,
     ) -> T {
-        let turn = if Self::IS_QUICK { None } else { Some(self.0.turns.clone().read_owned().await) };
-        let shared = self.clone();
+        if Self::IS_QUICK {
+            return look(&self.read());
+        }
+        let (shared, turns) = (self.clone(), self.0.turns.clone());
         // The work holds the turn, because it goes on if the caller gives up.
-        let work = move || {
-            let _turn = turn;
-            look(&shared.read())
-        };
-        run(is_quick, work).await
+        let work = move |_turn| look(&shared.read());
+        if let Ok(turn) = turns.clone().try_read_owned() {
+            return run(is_quick, move || work(Some(turn))).await;
+        }
+        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could be applied.
+        let Some(runtime) = self.0.runtime.get() else { return run(is_quick, move || work(None)).await };
+        let (mut tell, told) = oneshot::channel();
+        runtime.spawn(async move {
+            let turn = tokio::select! {
+                biased;
+                () = tell.closed() => return,
+                turn = turns.read_owned() => turn,
+            };
+            let done = run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
+            drop(tell.send(done));
+        });
+        match told.await {
+            Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => std::future::pending().await,
+        }
     }
 
     /// Applies commands with `apply`.
@@ -106,6 +125,9 @@ impl<A: App> SharedApp<A> {
         &self,
         apply: impl FnOnce(&mut A) -> T + Send + 'static,
     ) -> T {
+        if let (None, Ok(runtime)) = (self.0.runtime.get(), Handle::try_current()) {
+            self.0.runtime.get_or_init(|| runtime);
+        }
         let turn = if Self::IS_QUICK { None } else { Some(self.0.turns.clone().write_owned().await) };
         let shared = self.clone();
         let work = move || {

@@ -1,5 +1,6 @@
 //! One group's trouble is its own, and an operator can see it and end it.
 
+use futures::StreamExt;
 use openraft_node::{Consistency, Discard, Fatal, GroupError, Node};
 
 use crate::clusters::start;
@@ -98,5 +99,25 @@ async fn a_slow_command_or_query_and_those_who_wait_for_it_block_no_thread_of_th
     assert_eq!(tokio::join!(slow, others_go_on(1)), (1, (2, 0)));
     let slow = async { node.read(SLOW_QUERY, Consistency::Stale).await.unwrap() };
     assert_eq!(tokio::join!(slow, others_go_on(2)), (None, (3, 2)));
+    end([node]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_that_their_caller_does_not_poll_keep_no_write_from_being_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Words>::builder(1, dir.path()).cluster(addresses(1));
+    let node = node.config(|config| config.write_timeout_ms = 60_000).start().await.unwrap();
+    let writes = async {
+        for _ in 0..100 {
+            node.write("beside".to_owned()).await.unwrap();
+        }
+    };
+    let reads_and_writes = async {
+        let mut reads = futures::stream::iter(0..300).map(|_| node.read(0, Consistency::Stale)).buffered(8);
+        while reads.next().await.is_some() {
+            node.write("between".to_owned()).await.unwrap();
+        }
+    };
+    tokio::join!(writes, reads_and_writes);
     end([node]).await;
 }
