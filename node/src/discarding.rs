@@ -130,6 +130,11 @@ impl<C: NodeTypeConfig> Copying<C> {
             Ok(state) => state,
             Err(error) => return self.unreadable("its log", error),
         };
+        // The store shows no snapshot if it cannot read its description.
+        let covered = self.snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
+        if covered.next_index() < state.purged.next_index() {
+            self.unreadable("its snapshot", "it is damaged or missing")?;
+        }
         if let Some(purged) = state.purged {
             flushed(|io| to.purge(purged, io)).await.map_err(not_written)?;
         }

@@ -71,6 +71,36 @@ async fn a_node_starts_on_what_was_kept_of_a_discarded_replica() {
     end([kept, node]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_whose_snapshot_cannot_be_read_is_discarded_only_by_force() {
+    let (dir, cluster) = (tempfile::tempdir().unwrap(), addresses(1));
+    let start = async || {
+        let node = Node::<Words>::builder(1, dir.path()).cluster(cluster.clone());
+        node.config(|config| config.snapshot_keep_entries = 0).start().await.unwrap()
+    };
+    let node = start().await;
+    let seven = node.groups().lead(7).await.unwrap();
+    seven.write("in the snapshot".to_owned()).await.unwrap();
+    seven.raft().trigger().snapshot().await.unwrap();
+    seven.raft().wait(None).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
+    // The purge is durable before this entry.
+    seven.write("in the log".to_owned()).await.unwrap();
+    drop(seven);
+    end([node]).await;
+    let mut files = std::fs::read_dir(dir.path().join("snapshots")).unwrap().map(Result::unwrap);
+    let file = files.find(|file| file.file_name().to_string_lossy().starts_with("7-")).unwrap().path();
+    let mut bytes = std::fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+
+    let node = start().await;
+    let refused = node.raft_node().discard(Discard::of(7)).await.unwrap_err().to_string();
+    assert!(refused.contains("its snapshot cannot be read") && file.exists(), "{refused}");
+    let forced = request(node.address(), "POST", "/node/v1/groups/7/discard?force=true", &[]).await;
+    assert_eq!((forced.status, node.groups().list().len()), (200, 0), "{forced:?}");
+    end([node]).await;
+}
+
 /// The runtime has one thread, so the test could not go on if anything blocked it.
 #[tokio::test]
 async fn a_slow_command_or_query_and_those_who_wait_for_it_block_no_thread_of_the_runtime() {
