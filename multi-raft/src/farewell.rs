@@ -144,6 +144,11 @@ impl<C: RaftTypeConfig> Inner<C> {
                         if inner.lock().restoring.get(&group) != Some(&record) {
                             return Ok(());
                         }
+                        // Like a running replica that has lost its vote, it may be the last copy.
+                        let state = inner.parts.store.log(group).log_state().await;
+                        if !state.is_ok_and(|state| !state.vote.is_lost()) {
+                            return Ok(());
+                        }
                         tracing::info!(
                             group,
                             "a replica without a snapshot is no member any more, and is removed"

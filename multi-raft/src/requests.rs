@@ -110,8 +110,12 @@ impl<C: RaftTypeConfig> Inner<C> {
         loop {
             // The members may change meanwhile.
             let (mut members, mut asked_now) = (running.others(), None);
-            // Without the id of its group, a replica could take a twin's answer for that of its own group.
-            if !without.is_empty() && running.identity.record().group_id.is_some() {
+            // Without the id of its group, a replica could take a twin's answer for that of its own group. One that the group
+            // has left behind may leave it, but not end it.
+            if question == GroupQuestion::Leave
+                && !without.is_empty()
+                && running.identity.record().group_id.is_some()
+            {
                 members.extend(self.rest_of_cluster(&members));
             }
             let next_member = || members.get(turns.next()? % members.len().max(1)).cloned();

@@ -93,6 +93,13 @@ async fn a_replica_whose_members_have_all_moved_can_leave_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_whose_members_have_all_moved_does_not_destroy_their_group() {
+    let (mut cluster, others) = moved_away(vec![1, 2, 3, 4]).await;
+    cluster.start(3).await.destroy(7).await.unwrap_err();
+    assert_eq!(write(&others[2].group(7).unwrap(), 1).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_join_at_the_new_address_of_a_group_replaces_the_replica_that_it_has_removed() {
     let (mut cluster, others) = moved_away(Vec::new()).await;
     let third = cluster.start(3).await;
@@ -103,8 +110,8 @@ async fn a_join_at_the_new_address_of_a_group_replaces_the_replica_that_it_has_r
     assert_eq!(voters(&others[2].group(7).unwrap()), [3, 4]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_ever() {
+/// Like [`moved_away`], and node 3 has lost its snapshot.
+async fn moved_away_from_a_lost_snapshot() -> (Cluster, [Node; 3]) {
     let mut cluster = Cluster { members: vec![1, 2, 3, 4], loses_snapshots: true, ..Cluster::default() };
     let nodes = cluster.start_three().await;
     let [first, _, third] = seven(&nodes).await;
@@ -113,7 +120,25 @@ async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_
     pass(1).await;
     third.trigger().snapshot().await.unwrap();
     third.wait(Some(Duration::from_secs(10))).metrics(|m| m.purged.is_some(), "a purge").await.unwrap();
-    let _others = move_away_from_node_3(&mut cluster, nodes).await;
+    let others = move_away_from_node_3(&mut cluster, nodes).await;
+    (cluster, others)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_that_has_lost_its_snapshot_and_its_vote_keeps_its_log() {
+    let (mut cluster, _others) = moved_away_from_a_lost_snapshot().await;
+    let log = cluster.disks[&3].log(7);
+    let lost = openraft_engine::SavedVote::lost(log.log_state().await.unwrap().vote.vote);
+    openraft_adapters::flushed(|io| log.save_vote(lost, io)).await.unwrap();
+    drop(log);
+    let _third = cluster.start(3).await;
+    pass(120).await;
+    assert!(cluster.has_log(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_ever() {
+    let (mut cluster, _others) = moved_away_from_a_lost_snapshot().await;
     let third = cluster.start(3).await;
     let status = format!("{:?}", third.groups()[&7]);
     assert!(status.contains("waits for the snapshot of another member"), "{status}");
