@@ -98,7 +98,8 @@ fn every_write_is_synced_before_anything_relies_on_it() {
         // Each file is durable with its name before it is used.
         "write evidence-0, fsync evidence-0, fsync log, pwrite64 evidence-0, fdatasync evidence-0",
         "write evidence-1, fsync evidence-1, fsync log, pwrite64 evidence-1, fdatasync evidence-1",
-        "write 00000001.segment, fsync 00000001.segment, fsync log",
+        &["write 00000001.segment"; 16].join(", "),
+        "fsync 00000001.segment, fsync log",
         // The first round, with the copy of the header.
         "pwrite64 00000001.segment, pwrite64 00000001.segment, fdatasync 00000001.segment",
         "pwrite64 evidence-0, fdatasync evidence-0, pwrite64 evidence-1, fdatasync evidence-1",
