@@ -41,6 +41,9 @@ pub(super) struct Seen {
 struct Store {
     submitted: Image,
     durable: Image,
+    /// What was durable before the store, which is set back, dropped a log that ended before its snapshot. A leader may still
+    /// count what it had acknowledged.
+    dropped: Option<Image>,
     snapshot: Option<LogId<u64>>,
     /// The last known state of its node, since the node started.
     seen: Option<Seen>,
@@ -56,6 +59,10 @@ struct Store {
 impl Store {
     fn is_durable(&self, log_id: LogId<u64>) -> bool {
         log_id.index < self.snapshot.next_index() || self.durable.holds(log_id)
+    }
+
+    fn may_be_counted(&self, log_id: LogId<u64>) -> bool {
+        self.is_durable(log_id) || self.dropped.as_ref().is_some_and(|log| log.holds(log_id))
     }
 
     fn is_accepted(&self, log_id: LogId<u64>) -> bool {
@@ -259,7 +266,12 @@ impl Invariants {
 
     /// Notes that a write is durable.
     pub(super) fn durable(&mut self, replica: Replica<u64>, write: &Write) {
-        self.store(replica).durable.carry_out(write);
+        let drops_log = matches!(write, Write::Truncate(_)) && self.set_back.contains(&replica);
+        let store = self.store(replica);
+        if drops_log {
+            store.dropped.get_or_insert_with(|| store.durable.clone());
+        }
+        store.durable.carry_out(write);
     }
 
     /// Notes that a node was sent this many bytes of entries in one message.
@@ -463,7 +475,7 @@ impl Invariants {
                 let holds = |id: &u64| {
                     let member = membership.nodes().get(id)?;
                     let store = self.stores.get(&Replica { node_id: *id, store_id: member.store_id })?;
-                    Some(u64::from(store.is_durable(entry.log_id)))
+                    Some(u64::from(store.may_be_counted(entry.log_id)))
                 };
                 quorum::committed(membership.voters(), 1, holds) == Some(1)
             });
