@@ -270,15 +270,18 @@ async fn membership_at<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
 ) -> Result<Option<StoredMembershipOf<C>>, StorageError> {
     let snapshot = found.snapshot.as_ref();
-    let stated = found.memberships.iter().chain(snapshot.map(|meta| &meta.membership));
-    let known = stated.filter(|stored| stored.log_id <= found.applied).max_by_key(|stored| stored.log_id);
-    let mut membership = known.cloned().unwrap_or_default();
-    if found.memberships.len() < 2 || found.memberships[0].log_id <= found.applied {
+    let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
+    let end = found.applied.next_index();
+    let is_applied = |stored: &StoredMembershipOf<C>| stored.log_id.next_index() <= end;
+    // The log counts only behind the snapshot. An installed snapshot may have replaced it, and the engine has not dropped
+    // it yet: then it may state a membership that was never committed.
+    let logged = found.memberships.iter().rfind(|stored| is_applied(stored));
+    let logged = logged.filter(|stored| stored.log_id.next_index() > covered);
+    let mut membership = logged.or(snapshot.map(|meta| &meta.membership)).cloned().unwrap_or_default();
+    if found.memberships.len() < 2 || is_applied(&found.memberships[0]) {
         return Ok(Some(membership));
     }
-    let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
     let mut next = covered.max(found.purged.next_index());
-    let end = found.applied.next_index();
     while next < end {
         let read = log.reader().read(next..end, SCAN_BYTES).await;
         if read.is_err() && log.damaged().iter().any(|damaged| damaged.start < end && next < damaged.end) {
@@ -413,6 +416,20 @@ mod tests {
         let found = RestartState { purged: Some(id(10)), snapshot: Some(meta), ..found_at(&*log, 20).await };
         let membership = membership_at::<T>(&found, &*log).await.unwrap().unwrap();
         assert_eq!(membership.log_id, Some(id(3)));
+    }
+
+    #[tokio::test]
+    async fn a_log_that_a_snapshot_has_replaced_states_no_membership() {
+        // The snapshot of a later leader ends before, at and behind the membership that was never committed.
+        let log = log(&[3, 7], 9).await;
+        for last in [5, 7, 8, 20] {
+            let applied = Some(LogId::new(2, 2, last));
+            let membership = StoredMembershipOf::<T>::new(id(3), members(3));
+            let meta = SnapshotMeta { last_log_id: applied, membership, snapshot_id: "s".to_owned() };
+            let found = RestartState { applied, snapshot: Some(meta), ..found_at(&*log, 0).await };
+            let membership = membership_at::<T>(&found, &*log).await.unwrap().unwrap();
+            assert_eq!(membership.log_id, Some(id(3)), "the snapshot ends at {last}");
+        }
     }
 
     #[tokio::test]
