@@ -62,8 +62,9 @@ impl<C: RaftTypeConfig> Leading<C> {
 type Misplaced<C> = (u64, Raft<C>, <C as RaftTypeConfig>::NodeId);
 
 impl<C: RaftTypeConfig> Inner<C> {
-    /// The groups that this node leads although another voter should, which answers and has the whole log.
+    /// The groups that this node leads although another voter should, which answers, can be dialled and has the whole log.
     fn misplaced(&self) -> Vec<Misplaced<C>> {
+        let undialled = (self.parts.undialled)();
         let groups = self.lock();
         let found = groups.running.iter().filter_map(|(group, running)| {
             let metrics = running.raft.metrics();
@@ -72,7 +73,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let ([voters], true) = (membership.voters(), metrics.current_leader == Some(metrics.id)) else {
                 return None;
             };
-            let to = preferred_leader(*group, voters)?;
+            let to = preferred_leader(*group, voters).filter(|to| !undialled.contains(to))?;
             let ready = |follower: &openraft_core::FollowerMetrics<C>| {
                 follower.reachable && follower.matched >= metrics.committed
             };
@@ -96,8 +97,8 @@ async fn hand_over<C: RaftTypeConfig>(misplaced: Vec<Misplaced<C>>) -> usize {
 }
 
 impl<C: RaftTypeConfig> MultiRaft<C> {
-    /// Hands over the groups that this node leads and another one [should lead](preferred_leader), if that one answers and has the
-    /// whole log. Returns how many groups have another leader now. With
+    /// Hands over the groups that this node leads and another one [should lead](preferred_leader), if that one answers, has the
+    /// whole log and is not [undialled](crate::MultiParts::undialled). Returns how many groups have another leader now. With
     /// [`MultiParts::spread_leaders`](crate::MultiParts::spread_leaders), nodes do this by themselves.
     ///
     /// # Cancellation

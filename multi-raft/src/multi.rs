@@ -71,6 +71,8 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it has led them for five
     /// minutes. Set it on all nodes. Default: no. See also [`MultiRaft::spread_leaders`].
     pub spread_leaders: bool,
+    /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group. Default: none.
+    pub undialled: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>,
     /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others follow it some seconds
     /// later. So one order of an operator raises all. Default: always the first version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
@@ -112,6 +114,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             campaigns_at_once: Sleepers::CAMPAIGNS_AT_ONCE,
             heartbeats_per_second: Sleepers::HEARTBEATS_PER_SECOND,
             spread_leaders: false,
+            undialled: Arc::new(BTreeSet::new),
             version: Arc::new(|| ClusterVersion::FIRST),
             members: Arc::new(|| Some(BTreeMap::new())),
             env: Env::tokio(),

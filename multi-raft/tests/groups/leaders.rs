@@ -36,3 +36,17 @@ async fn leaders_are_spread_on_demand_and_by_themselves_once_a_node_is_back_for_
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(led(&nodes).await, [4, 4, 4]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_answers_and_cannot_be_dialled_gets_no_group_until_it_can() {
+    let mut cluster = Cluster { spread_leaders: true, ..Cluster::default() };
+    let nodes = cluster.start_three().await;
+    let [replica, ..] = seven(&nodes).await;
+    cluster.undialled.lock().unwrap().insert(2);
+    pass(600).await;
+    assert_eq!(nodes[0].spread_leaders().await, 0);
+    assert_eq!(replica.metrics().borrow().current_leader, Some(1));
+    cluster.undialled.lock().unwrap().clear();
+    pass(600).await;
+    assert_eq!(replica.metrics().borrow().current_leader, Some(2));
+}

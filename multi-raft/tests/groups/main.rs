@@ -157,6 +157,7 @@ struct Cluster {
     /// The stores that were opened last.
     opened: BTreeMap<u64, Weak<MemGroups<Types>>>,
     spread_leaders: bool,
+    undialled: Arc<Mutex<BTreeSet<u64>>>,
     /// Whether the nodes take no snapshots by themselves.
     keeps_logs: bool,
     /// Whether a node loses its snapshots when it stops.
@@ -196,6 +197,8 @@ impl Cluster {
         let members = self.members.clone();
         parts.members = Arc::new(move || Some(members.iter().map(|id| (*id, address(*id))).collect()));
         parts.spread_leaders = self.spread_leaders;
+        let undialled = self.undialled.clone();
+        parts.undialled = Arc::new(move || undialled.lock().unwrap().clone());
         // After a snapshot, the log still has the last membership.
         parts.config.snapshot_keep_entries = 3;
         if self.keeps_logs {
