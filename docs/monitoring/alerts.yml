@@ -34,6 +34,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
+      - alert: RaftLeaderUndialled
+        expr: raft_leaders_undialled > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to a node that leads"
       - alert: RaftLeaderChanges
         expr: max by (job) (increase(raft_leader_changes_total[10m])) > 5
         labels:

@@ -61,3 +61,14 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftWritesFail", job="failing"}', value: 1 }
           - { labels: '{alertname="RaftDiskLow", job="full"}', value: 1 }
+
+  - name: a leader that cannot be dialled is a warning, unless it hands over
+    interval: 15s
+    input_series:
+      - { series: 'raft_leaders_undialled{job="stays"}', values: 0+0x8 1+0x12 }
+      - { series: 'raft_leaders_undialled{job="hands-over"}', values: 0+0x19 1 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftLeaderUndialled", job="stays"}', value: 1 }

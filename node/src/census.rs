@@ -150,7 +150,11 @@ impl Census {
             let unfit = |held: &HeldReplica| Some((held.info.group, held.unfit?, held.info.voters == [*id]));
             advice_for_groups(*id, holdings.groups.iter().filter_map(unfit))
         });
+        let undialled = self.answers.iter().flat_map(|(id, holdings)| {
+            holdings.lost_leaders.iter().map(move |sentence| format!("node {id} says: {sentence}"))
+        });
         GroupsHealth {
+            undialled: undialled.collect(),
             groups: groups.len(),
             leaderless: leaderless.into_iter().collect(),
             misfits: misfits.collect(),
@@ -194,6 +198,9 @@ pub struct GroupsHealth {
     pub misfits: Vec<String>,
     /// The members that did not answer. A group that only they have is not known.
     pub silent: Vec<u64>,
+    /// The leaders to which a member cannot connect, in sentences. Here the group 0 counts too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub undialled: Vec<String>,
 }
 
 impl GroupsHealth {
@@ -209,7 +216,7 @@ impl GroupsHealth {
                 }
             }
         });
-        leaderless.into_iter().chain(self.misfits.iter().cloned()).collect()
+        leaderless.into_iter().chain(self.misfits.iter().chain(&self.undialled).cloned()).collect()
     }
 }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 use hyper::Method;
 use openraft_adapters::Env;
 use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
-use openraft_client::exchange::{Answer, Connect, Connections, Exchange, Request};
+use openraft_client::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request};
 use openraft_engine::{ClusterId, ClusterVersion};
 use openraft_network_http::KNOWN_VERSION_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::dials::DIALS_PATH;
 use crate::order::Outcome;
 use crate::whois::{self, Found};
 use crate::{Token, values};
@@ -60,13 +61,20 @@ pub(crate) struct Forwarder {
     orders: Exchange,
     /// Each question has a connection of its own, because another process may listen at the address by now.
     questions: Exchange,
+    /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused one does not delay
+    /// the shutdown of the other node.
+    regular: Exchange,
 }
 
 impl Forwarder {
     pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>) -> Self {
         let connect: Arc<dyn Connect> = Arc::new(connect);
         let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
-        Self { orders: exchange(Connections::Shared), questions: exchange(Connections::Fresh) }
+        Self {
+            orders: exchange(Connections::Shared),
+            questions: exchange(Connections::Fresh),
+            regular: exchange(Connections::Reused),
+        }
     }
 
     /// Asks who listens at `address`.
@@ -78,6 +86,16 @@ impl Forwarder {
     pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
         let request = Request::new(Method::GET, path);
         self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
+    }
+
+    /// Asks the node at `address` whom it could dial.
+    pub(crate) async fn ask_for_dials(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
+        self.regular.ask(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+    }
+
+    /// The same on a new connection, to find out whether one can be made.
+    pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
+        self.questions.ask(address, of_a_peer(Method::GET, DIALS_PATH), within).await
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
@@ -104,9 +122,7 @@ impl Forwarder {
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
         body.extend_from_slice(order);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
-        let request = Request::new(Method::POST, format!("{ORDER_PATH}{query}"))
-            .header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
-            .body(body);
+        let request = of_a_peer(Method::POST, format!("{ORDER_PATH}{query}")).body(body);
         match self.orders.ask(target, request, Duration::from_millis(address.within_ms) + MARGIN).await {
             Ok(answer) if answer.status.is_success() => {
                 values::decode(&answer.body).unwrap_or_else(|error| {
@@ -117,6 +133,11 @@ impl Forwarder {
             Err(error) => Outcome::failed(error.effect(), format!("the leader {target} {error}")),
         }
     }
+}
+
+/// A request whose connection may take one of the places that a node keeps for its peers.
+fn of_a_peer(method: Method, path: impl Into<String>) -> Request {
+    Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
 }
 
 /// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too large or incomplete with

@@ -28,6 +28,9 @@ pub(crate) struct Holdings {
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
+    /// The leaders that it cannot dial, in sentences.
+    #[serde(default)]
+    pub(crate) lost_leaders: Vec<String>,
     /// Whether it runs release 0.1.0 or 0.2.0.
     #[serde(skip)]
     pub(crate) of_an_earlier_release: bool,
@@ -138,6 +141,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             unfit: Unfit::of(&metrics),
             can_rejoin: self.host().rejoining.is_possible(),
             groups,
+            lost_leaders: self.host().dials.lock().lost_leaders().into_values().collect(),
             of_an_earlier_release: false,
         }
     }

@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::NodeTypeConfig;
 use crate::bodies::Room;
+use crate::dials::Dials;
 use crate::forward::Forwarder;
 use crate::metrics::Counters;
 use crate::rejoining::Rejoining;
@@ -38,6 +39,8 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     /// What the node has written to its disk.
     pub(crate) disk: DiskCounters,
     pub(crate) forwarder: Forwarder,
+    /// Who could connect to whom.
+    pub(crate) dials: Dials,
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: Room,
     pub(crate) rejoining: Arc<Rejoining>,

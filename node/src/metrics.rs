@@ -192,6 +192,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             && metrics.damaged.is_none()
             && self.misfits_in_groups().is_empty();
         shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
+        let help = "The nodes that lead groups of this one, and to which it cannot connect";
+        shown.gauge("leaders_undialled", help, self.host().dials.lock().lost_leaders().len());
         let counters = &self.host().counters;
         let changes = counters.leader_changes.clone();
         shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::deadline::{Deadline, InTime, in_time};
+use crate::dials::DIALS_PATH;
 use crate::forward::{Address, GROUP_QUERY, MAX_ADDRESS_BYTES, ORDER_PATH};
 use crate::holdings::HOLDINGS_PATH;
 use crate::host::Host;
@@ -96,7 +97,7 @@ where
         } else if request.uri().path() == ORDER_PATH {
             let answer = take_order(self.node.clone(), self.largest, request);
             future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
-        } else if [HOLDINGS_PATH, REJOIN_PATH].contains(&request.uri().path()) {
+        } else if [DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH].contains(&request.uri().path()) {
             let answer = answer_member(self.node.clone(), request);
             future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
         } else {
@@ -140,7 +141,7 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
     answer
 }
 
-/// Tells another member what this node has, or takes its order to join again.
+/// Tells another member what this node has or whom it could dial, or takes its order to join again.
 async fn answer_member<C: NodeTypeConfig>(
     node: WeakNode<C>,
     request: Request<Incoming>,
@@ -151,6 +152,9 @@ async fn answer_member<C: NodeTypeConfig>(
         return only_for_nodes(method);
     }
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
+    if request.uri().path() == DIALS_PATH {
+        return json(&node.dial_report());
+    }
     if !is_order {
         return json(&node.holdings());
     }

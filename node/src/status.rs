@@ -277,6 +277,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             ..NodeStatus::default()
         };
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
+        match replica.own() {
+            Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
+            None => status.waiting_for.extend(self.why_cut_off(&metrics)),
+        }
         if metrics.misfit.is_none() && replica.own().is_some() {
             status.waiting_for.extend(self.misfits_in_groups());
         }
@@ -323,6 +327,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         advice_for_groups(self.replica().node_id, misfits)
     }
 
+    /// If this replica knows a leader and has no connection to it: the reason.
+    fn why_cut_off(&self, metrics: &RaftMetrics<C>) -> Option<String> {
+        self.host().dials.lock().why_cut_off(metrics.current_leader?)
+    }
+
     /// Why the node should be sent no requests, if it should not.
     pub fn why_not_ready(&self) -> Option<String> {
         let metrics = self.raft().metrics().borrow().clone();
@@ -337,6 +346,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         }
         if metrics.current_leader.is_none() {
             return Some(self.why_no_leader());
+        }
+        if let Some(reason) = self.why_cut_off(&metrics) {
+            return Some(reason);
         }
         let (committed, applied) = (metrics.committed.next_index(), metrics.applied.next_index());
         (committed > applied + READY_LAG_ENTRIES).then(|| {

@@ -22,6 +22,7 @@ use super::network::Network;
 use super::{GroupParts, OfParts, Settings};
 use crate::arrival::{Arrival, Surroundings, Waiting};
 use crate::bodies::{self, Room};
+use crate::dials::Dials;
 use crate::forward::Forwarder;
 use crate::host::{Host, Open, Phase, ServerTask};
 use crate::metrics::Counters;
@@ -51,6 +52,7 @@ struct Starting<C: NodeTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     network: Network<C>,
     rejoining: Arc<Rejoining>,
+    dials: Dials,
 }
 
 /// The task that forms or joins the cluster, and what it reports.
@@ -85,6 +87,7 @@ impl<C: NodeTypeConfig> Settings<C> {
             env: self.env.take().unwrap_or_else(Env::tokio),
             network: self.network(&identity, &addresses.list),
             rejoining: Rejoining::new(dir.clone(), self.promote),
+            dials: Dials::default(),
             settings: self,
             addresses,
             identity,
@@ -96,6 +99,10 @@ impl<C: NodeTypeConfig> Settings<C> {
         let arriving = starting.arrive(&raft, groups.clone(), note, versions);
         let (formation, join) = (arriving.formation.clone(), starting.admission(&raft));
         let node = starting.node(raft, groups, arriving, join.clone(), disk);
+        // On a network of the program's own, an address need not be one that this node can dial.
+        if starting.network.http.is_some() {
+            node.start_dialling();
+        }
         starting.serve(&node, listener, formation, join);
         Ok(node)
     }
@@ -182,6 +189,8 @@ impl<C: NodeTypeConfig> Starting<C> {
             parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
         parts.env = self.env.clone();
         parts.spread_leaders = self.settings.spread_leaders;
+        let dials = self.dials.clone();
+        parts.undialled = Arc::new(move || dials.lock().undialled());
         parts.budget = SharedBudget::new(parts.config.memory_budget_bytes);
         parts.probe = Some((self.network.strict.clone(), |node| node.addr.clone()));
         parts.version = Arc::new(move || versions.for_groups());
@@ -288,6 +297,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             transfers: self.network.transfers.clone(),
             disk,
             forwarder: self.forwarder(),
+            dials: self.dials.clone(),
             room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
             versions: arriving.versions,
             rejoining: self.rejoining.clone(),

@@ -2,6 +2,7 @@
 //! that `docs/troubleshooting.md` lists the same messages.
 
 mod clients;
+mod dialling;
 mod directories;
 mod encrypted;
 mod forming;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
@@ -10,7 +9,7 @@ use openraft_node::axum::http::Request;
 use openraft_node::{Node, Tls, TlsFiles};
 use tower_service::Service;
 
-use super::nodes::{Words, addresses, cluster, end, node, soon};
+use super::nodes::{Words, addresses, cluster, end, node, soon, until};
 use crate::certificates::Ca;
 
 /// All names of metrics in `text`.
@@ -87,13 +86,4 @@ async fn a_leader_with_a_dead_follower_serves_and_one_without_a_quorum_does_not(
     end(nodes.pop()).await;
     until(|| shows(&nodes[0], "raft_serves 0")).await;
     end(nodes).await;
-}
-
-async fn until(holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    soon(waiting).await;
 }

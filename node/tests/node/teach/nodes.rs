@@ -53,6 +53,16 @@ pub(crate) async fn soon<T>(coming: impl Future<Output = T>) -> T {
     tokio::time::timeout(LONG, coming).await.expect("it takes too long")
 }
 
+/// Waits until something holds, with the same limit.
+pub(crate) async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon(waiting).await;
+}
+
 /// The error with which a node refuses to start. It must match this `row` of the table.
 pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
     let words = match soon(builder.start()).await {

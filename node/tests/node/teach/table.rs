@@ -4,7 +4,8 @@
 const PAGE: &str = include_str!("../../../../docs/troubleshooting.md");
 
 /// Where the words are seen.
-const TESTS: [&str; 7] = [
+const TESTS: &[&str] = &[
+    include_str!("dialling.rs"),
     include_str!("directories.rs"),
     include_str!("encrypted.rs"),
     include_str!("forming.rs"),

@@ -1,0 +1,165 @@
+//! `Knowledge`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft_engine::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A node's last dial of another one. It has no instants, because each node has a clock of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Dial {
+    pub(super) connected: bool,
+    /// How long ago it has ended.
+    pub(super) age: Duration,
+    /// The time from the first failure in a row to this one. Only failures count while the other node was known as a leader: one
+    /// that was down, and is elected after its start, begins at zero.
+    pub(super) failing_for: Duration,
+}
+
+/// The dials of another node, and when it has told them.
+#[derive(Clone, Debug)]
+pub(super) struct Heard {
+    pub(super) at: Timestamp,
+    pub(super) dials: BTreeMap<u64, Dial>,
+}
+
+struct Attempt {
+    ended: Timestamp,
+    failure: Option<String>,
+    /// See [`Dial::failing_for`].
+    failing_since: Option<Timestamp>,
+}
+
+impl Attempt {
+    fn failing_for(&self) -> Duration {
+        self.failing_since.map_or(Duration::ZERO, |since| self.ended.since(since))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Knowledge {
+    own: BTreeMap<u64, Attempt>,
+    /// The nodes that have answered the last question, perhaps on a connection that was opened long ago.
+    pub(super) heard: BTreeMap<u64, Heard>,
+    /// Why this node still leads, although others cannot dial it.
+    pub(super) stays: Vec<String>,
+}
+
+impl Knowledge {
+    /// A dial of the node `id` has ended. `leads` says whether it leads a group of this node.
+    pub(super) fn note_dial(&mut self, now: Timestamp, id: u64, leads: bool, failure: Option<String>) {
+        let before = self.own.get(&id).and_then(|attempt| attempt.failing_since);
+        let failing_since = (leads && failure.is_some()).then(|| before.unwrap_or(now));
+        self.own.insert(id, Attempt { ended: now, failure, failing_since });
+    }
+
+    /// The nodes to dial next, of the `known` ones: the leaders, and all whose last dial has failed. If one of those leads, all,
+    /// since each may be needed in its place. Forgets the other nodes.
+    pub(super) fn plan_dials(&mut self, known: &BTreeSet<u64>, leaders: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let has_failed = |id: &u64| self.own.get(id).is_some_and(|attempt| attempt.failure.is_some());
+        let all = leaders.iter().any(has_failed);
+        let due = known.iter().filter(|id| all || leaders.contains(id) || has_failed(id));
+        let due: BTreeSet<u64> = due.copied().collect();
+        self.own.retain(|id, _| due.contains(id));
+        self.heard.retain(|id, _| known.contains(id));
+        due
+    }
+
+    pub(super) fn dials(&self, now: Timestamp) -> BTreeMap<u64, Dial> {
+        let dial = |attempt: &Attempt| Dial {
+            connected: attempt.failure.is_none(),
+            age: now.since(attempt.ended),
+            failing_for: attempt.failing_for(),
+        };
+        self.own.iter().map(|(id, attempt)| (*id, dial(attempt))).collect()
+    }
+
+    /// The nodes whose last dial has failed, here or on a node that has reported it.
+    pub(crate) fn undialled(&self) -> BTreeSet<u64> {
+        let own = self.own.iter().filter(|(_, attempt)| attempt.failure.is_some()).map(|(id, _)| *id);
+        let reported = self.heard.values().flat_map(|heard| &heard.dials);
+        own.chain(reported.filter(|(_, dial)| !dial.connected).map(|(id, _)| *id)).collect()
+    }
+
+    /// The leaders that this node has failed to dial more than once in a row, each with a sentence that says why.
+    pub(crate) fn lost_leaders(&self) -> BTreeMap<u64, String> {
+        let lost = self.own.iter().filter(|(_, attempt)| !attempt.failing_for().is_zero());
+        let lost = lost.filter_map(|(id, attempt)| Some((*id, attempt.failure.as_ref()?)));
+        lost.map(|(id, why)| (id, format!("node {id} leads, and cannot be dialled: {why}"))).collect()
+    }
+
+    /// The sentence for `leader`, if it is lost and no earlier connection to it works either. Then nothing can be forwarded.
+    pub(crate) fn why_cut_off(&self, leader: u64) -> Option<String> {
+        self.lost_leaders().remove(&leader).filter(|_| !self.heard.contains_key(&leader))
+    }
+
+    /// Sentences for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).
+    pub(crate) fn waiting_for(&self) -> Vec<String> {
+        let lost = self.lost_leaders().into_values().map(|why| format!("for a connection: {why}"));
+        lost.chain(self.stays.iter().map(|why| format!("for connections: {why}"))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn refused() -> Option<String> {
+        Some("refused".to_owned())
+    }
+
+    #[test]
+    fn only_failures_in_a_row_count_and_only_those_of_a_leader() {
+        let mut known = Knowledge::default();
+        // The second, whether node 1 leads, whether the dial fails, and for how many seconds it has been failing.
+        for (now, leads, fails, failing_for) in [
+            (0, true, true, 0),
+            (3, true, true, 3),
+            (4, true, false, 0),
+            (5, true, true, 0),
+            (9, false, true, 0),
+            (20, true, true, 0),
+            (26, true, true, 6),
+        ] {
+            known.note_dial(at(now), 1, leads, refused().filter(|_| fails));
+            let (age, failing_for) = (Duration::from_secs(2), Duration::from_secs(failing_for));
+            assert_eq!(
+                known.dials(at(now + 2))[&1],
+                Dial { connected: !fails, age, failing_for },
+                "at {now}"
+            );
+            assert_eq!(known.why_cut_off(1).is_some(), !failing_for.is_zero(), "at {now}");
+        }
+        known.heard.insert(1, Heard { at: at(26), dials: BTreeMap::new() });
+        assert_eq!((known.why_cut_off(1), known.waiting_for().len()), (None, 1), "an old connection works");
+    }
+
+    #[test]
+    fn others_than_leaders_are_dialled_while_a_leader_fails_and_until_they_answer() {
+        let (mut known, all) = (Knowledge::default(), BTreeSet::from([1, 2, 3]));
+        assert_eq!(known.plan_dials(&all, &[1].into()), [1].into());
+        known.note_dial(at(0), 1, true, refused());
+        assert_eq!(known.plan_dials(&all, &[1].into()), all);
+        assert_eq!(known.plan_dials(&all, &[2].into()), [1, 2].into());
+        assert_eq!(known.undialled(), [1].into());
+        known.note_dial(at(1), 1, false, None);
+        assert_eq!(known.plan_dials(&all, &[2].into()), [2].into());
+        assert_eq!(known.undialled(), [].into());
+    }
+
+    #[test]
+    fn a_node_is_undialled_as_long_as_any_member_says_so() {
+        let mut known = Knowledge::default();
+        let failed = Dial { connected: false, age: Duration::ZERO, failing_for: Duration::ZERO };
+        known.note_dial(at(0), 1, true, None);
+        known.heard.insert(2, Heard { at: at(0), dials: [(1, failed)].into() });
+        assert_eq!(known.undialled(), [1].into());
+        known.plan_dials(&[1].into(), &[1].into());
+        assert_eq!(known.undialled(), [].into(), "node 2 has left");
+    }
+}

@@ -1,0 +1,256 @@
+//! The task that dials the leaders, asks the other voters for their dials, and hands over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
+use hyper::StatusCode;
+use openraft_adapters::Env;
+use openraft_client::api::{Code, ErrorBody};
+use openraft_client::exchange::{Answer, NoAnswer};
+use openraft_engine::ClusterId;
+
+use super::judge::{Complaints, Stay, Transfers};
+use super::knowledge::{Dial, Heard};
+use super::ties::{Led, Ties};
+use super::{Dials, Report};
+use crate::census::named;
+use crate::forward::Forwarder;
+use crate::host::Phase;
+use crate::raft_node::WeakNode;
+use crate::{NodeTypeConfig, RaftNode};
+
+/// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
+const CALM: Duration = Duration::from_secs(3);
+const TROUBLED: Duration = Duration::from_secs(1);
+/// How long a connection and its answer may take together, unless the election timeout is longer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How many groups are handed over at the same time, and in one round. The next round has newer reports.
+const AT_ONCE: usize = 64;
+const IN_A_ROUND: usize = 512;
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
+    pub(crate) fn start_dialling(&self) {
+        let host = self.host();
+        let rounds = Rounds {
+            me: self.replica().node_id,
+            env: host.env.clone(),
+            forwarder: host.forwarder.clone(),
+            dials: host.dials.clone(),
+            within: ANSWER_WITHIN.max(Duration::from_millis(host.config.election_timeout_max_ms)),
+            ties: Ties::default(),
+            transfers: Transfers::default(),
+        };
+        let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(self.downgrade()).boxed());
+        host.env.spawn("dials", async move {
+            tokio::select! {
+                biased;
+                () = closing => {}
+                _ = rounds => {}
+            }
+        });
+    }
+}
+
+struct Rounds {
+    me: u64,
+    env: Env,
+    forwarder: Forwarder,
+    dials: Dials,
+    /// The time for each dial and each question.
+    within: Duration,
+    ties: Ties,
+    transfers: Transfers,
+}
+
+impl Rounds {
+    /// Returns when the node has ended.
+    async fn run<C: NodeTypeConfig>(mut self, weak: WeakNode<C>) -> Option<()> {
+        let mut next = self.env.now() + CALM;
+        loop {
+            self.env.sleep_until(next).await;
+            let begun = self.env.now();
+            let cluster_id = {
+                let node = weak.upgrade()?;
+                self.ties.update(&node);
+                node.replica.cluster_id()
+            };
+            if let Some(cluster_id) = cluster_id {
+                self.dial_and_ask(cluster_id).await;
+                self.ties.update(&weak.upgrade()?);
+                let transfers = self.decide().into_iter();
+                let transfers = transfers.map(|(group, to)| hand_over(weak.clone(), group, to).boxed());
+                let transfers: Vec<_> = transfers.collect();
+                stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
+            }
+            next = begun + if self.dials.lock().undialled().is_empty() { CALM } else { TROUBLED };
+        }
+    }
+
+    async fn dial_and_ask(&self, cluster_id: ClusterId) {
+        let known = self.ties.addresses.keys().copied().collect();
+        let due = self.dials.lock().plan_dials(&known, &self.ties.leaders);
+        let mut work = Vec::new();
+        for (id, address) in &self.ties.addresses {
+            work.push(self.ask(cluster_id, *id, address).boxed());
+            if due.contains(id) {
+                work.push(self.dial(cluster_id, *id, address).boxed());
+            }
+        }
+        join_all(work).await;
+    }
+
+    async fn dial(&self, cluster_id: ClusterId, id: u64, address: &str) {
+        let answer = self.forwarder.dial(address, self.within).await;
+        let failure = dials_of(id, cluster_id, answer).err().map(|why| format!("{address} {why}"));
+        let mut known = self.dials.lock();
+        let (was_lost, connected) = (known.lost_leaders().contains_key(&id), failure.is_none());
+        known.note_dial(self.env.now(), id, self.ties.leaders.contains(&id), failure);
+        match known.lost_leaders().get(&id) {
+            Some(why) if !was_lost => tracing::warn!(id = self.me, "{why}"),
+            None if was_lost && connected => tracing::info!(id = self.me, "node {id} can be dialled again"),
+            _ => {}
+        }
+    }
+
+    async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
+        let answer = self.forwarder.ask_for_dials(address, self.within).await;
+        let mut known = self.dials.lock();
+        match dials_of(id, cluster_id, answer) {
+            Ok(dials) => known.heard.insert(id, Heard { at: self.env.now(), dials }),
+            Err(_) => known.heard.remove(&id),
+        };
+    }
+
+    /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters complain.
+    fn decide(&mut self) -> Vec<(u64, u64)> {
+        // A round of the voter and one of this node may each have waited for a silent node.
+        let (now, just) = (self.env.now(), 2 * self.within + TROUBLED);
+        let complaints = Complaints::about(self.me, &self.dials.lock().heard, now, just);
+        self.transfers.forget_old(now);
+        let (mut handed, mut stays) = (Vec::new(), BTreeMap::<Stay, BTreeSet<u64>>::new());
+        for (voter_sets, groups) in &self.ties.led {
+            let complaining = complaints.among(voter_sets);
+            if complaining.is_empty() {
+                continue;
+            }
+            let mut stay = |why| stays.entry(why).or_default().extend(&complaining);
+            let Ok(targets) = complaints.targets(voter_sets).map_err(&mut stay) else { continue };
+            for Led { group, term } in groups {
+                if handed.len() == IN_A_ROUND {
+                    break;
+                }
+                match self.transfers.begin(now, *group, *term, &targets) {
+                    Ok(to) => handed.push((*group, to)),
+                    Err(why) => stay(why),
+                }
+            }
+        }
+        if !handed.is_empty() {
+            tracing::warn!(
+                id = self.me,
+                groups = handed.len(),
+                "a quorum cannot dial this node: it hands over"
+            );
+        }
+        self.note_stays(stays);
+        handed
+    }
+
+    fn note_stays(&self, stays: BTreeMap<Stay, BTreeSet<u64>>) {
+        let sentence = |(why, voters): (Stay, BTreeSet<u64>)| {
+            format!(
+                "{} cannot dial this node. It still leads, because {}",
+                named("node", &voters),
+                why.reason()
+            )
+        };
+        let stays: Vec<String> = stays.into_iter().map(sentence).collect();
+        let mut known = self.dials.lock();
+        for new in stays.iter().filter(|sentence| !known.stays.contains(sentence)) {
+            tracing::warn!(id = self.me, "{new}");
+        }
+        known.stays = stays;
+    }
+}
+
+async fn hand_over<C: NodeTypeConfig>(node: WeakNode<C>, group: u64, to: u64) {
+    let raft = node.upgrade().and_then(|node| match group {
+        0 => Some(node.raft().clone()),
+        _ => node.groups()?.group(group),
+    });
+    let Some(raft) = raft else { return };
+    if let Err(error) = raft.transfer_leader(Some(to)).await {
+        tracing::debug!(group, to, %error, "the leadership is not handed over");
+        // The target may lead anyway, and cannot say so. A leader at rest would ask only after minutes.
+        let _ = raft.trigger().heartbeat().await;
+    }
+}
+
+/// The dials of the node `id`, if that node has answered. The error follows its address in a sentence.
+fn dials_of(
+    id: u64,
+    cluster_id: ClusterId,
+    answer: Result<Answer, NoAnswer>,
+) -> Result<BTreeMap<u64, Dial>, String> {
+    let answer = answer.map_err(|error| error.to_string())?;
+    if let Ok(report) = serde_json::from_slice::<Report>(&answer.body) {
+        return match report.cluster_id == Some(cluster_id) {
+            true if report.id == id => Ok(report.dials),
+            true => Err(format!("is the address of node {}", report.id)),
+            false => Err("is the address of a node that is not in this cluster".to_owned()),
+        };
+    }
+    match ErrorBody::of(&answer.body) {
+        // An earlier release, with the routes for clients or without them.
+        Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(BTreeMap::new()),
+        None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(BTreeMap::new()),
+        Some(error) => Err(format!("answers: {}", error.message)),
+        None => Err(format!("answers {}, which is not a node's answer", answer.status)),
+    }
+}
+
+#[cfg(all(test, feature = "routes"))]
+mod tests {
+    use axum::{Json, Router};
+    use openraft_network_http::Dialer;
+
+    use super::*;
+
+    /// What comes of a dial of node 2 of the cluster 5, if `server` listens at its address.
+    async fn dialled(server: Router) -> Result<BTreeMap<u64, Dial>, String> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, long) = (listener.local_addr().unwrap().to_string(), Duration::from_secs(60));
+        tokio::spawn(axum::serve(listener, server).into_future());
+        let forwarder = Forwarder::new(Env::tokio(), Dialer::new(None, long), None);
+        dials_of(2, ClusterId(5), forwarder.dial(&address, long).await)
+    }
+
+    #[tokio::test]
+    async fn a_dial_succeeds_if_the_node_that_is_meant_answers_or_one_of_an_earlier_release() {
+        let node = |id, cluster| {
+            let report = Json(Report { id, cluster_id: Some(ClusterId(cluster)), dials: BTreeMap::new() });
+            Router::new().fallback(async move || report)
+        };
+        let other = |status, body: &'static str| Router::new().fallback(async move || (status, body));
+        let no_token = r#"{"code":"unauthorized","message":"it requires its token"}"#;
+        for (server, failure) in [
+            (node(2, 5), None),
+            (Router::new().fallback(crate::admin::unknown_route), None),
+            (other(StatusCode::NOT_FOUND, ""), None),
+            (node(3, 5), Some("of node 3")),
+            (node(2, 6), Some("not in this cluster")),
+            (other(StatusCode::UNAUTHORIZED, no_token), Some("its token")),
+            (other(StatusCode::BAD_GATEWAY, ""), Some("502")),
+            (other(StatusCode::NOT_FOUND, "<html>"), Some("404")),
+        ] {
+            match (dialled(server).await, failure) {
+                (Ok(dials), None) if dials.is_empty() => {}
+                (Err(why), Some(words)) if why.contains(words) => {}
+                (found, _) => panic!("{found:?} instead of {failure:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! `Ties`: the leaders and voters of all groups of a node, by node. They are read again only after a change, so idle groups cost
+//! no work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_core::RaftMetrics;
+use openraft_engine::{LogId, Vote};
+use openraft_multi::GroupStatus;
+
+use crate::{NodeTypeConfig, RaftNode};
+
+#[derive(Default)]
+pub(super) struct Ties {
+    /// At which they were read.
+    revision: Option<Revision>,
+    /// The other nodes that lead a group of this node, or vote in one together with it.
+    pub(super) addresses: BTreeMap<u64, String>,
+    /// Those of them that lead.
+    pub(super) leaders: BTreeSet<u64>,
+    /// The groups that this node leads, by their voter sets.
+    pub(super) led: BTreeMap<Vec<BTreeSet<u64>>, Vec<Led>>,
+}
+
+/// A group that this node leads. It may be the group 0.
+pub(super) struct Led {
+    pub(super) group: u64,
+    pub(super) term: u64,
+}
+
+/// Changes when the ties may have changed.
+#[derive(PartialEq)]
+struct Revision {
+    of_groups: Option<u64>,
+    // The rest is that of the group 0.
+    membership: Option<LogId<u64>>,
+    vote: Vote<u64>,
+    leader: Option<u64>,
+    takes_part: bool,
+}
+
+fn takes_part<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+    metrics.fatal.is_none() && !metrics.removed
+}
+
+impl Ties {
+    pub(super) fn update<C: NodeTypeConfig>(&mut self, node: &RaftNode<C>) {
+        let (groups, own) = (node.groups(), node.raft().metrics().borrow().clone());
+        let revision = Some(Revision {
+            of_groups: groups.as_ref().map(|groups| groups.revision()),
+            membership: own.membership.log_id,
+            vote: own.vote,
+            leader: own.current_leader,
+            takes_part: takes_part(&own),
+        });
+        if revision == self.revision {
+            return;
+        }
+        *self = Self { revision, ..Self::default() };
+        self.add(0, &own);
+        for (group, status) in groups.map(|groups| groups.groups()).unwrap_or_default() {
+            if let GroupStatus::Running(replica) = status {
+                self.add(group, &replica.raft.metrics().borrow());
+            }
+        }
+        // A node that has moved tells the group 0 first.
+        for (id, member) in own.membership.membership.nodes() {
+            if let Some(address) = self.addresses.get_mut(id) {
+                address.clone_from(&member.node.addr);
+            }
+        }
+    }
+
+    fn add<C: NodeTypeConfig>(&mut self, group: u64, metrics: &RaftMetrics<C>) {
+        if !takes_part(metrics) {
+            return;
+        }
+        let (me, membership) = (metrics.id, &metrics.membership.membership);
+        for (id, member) in membership.nodes().iter().filter(|(id, _)| **id != me) {
+            let leads = metrics.current_leader == Some(*id);
+            if leads || (membership.is_voter(&me) && membership.is_voter(id)) {
+                self.addresses.entry(*id).or_insert_with(|| member.node.addr.clone());
+                self.leaders.extend(leads.then_some(*id));
+            }
+        }
+        if metrics.current_leader == Some(me) {
+            let led = Led { group, term: metrics.vote.term };
+            self.led.entry(membership.voters().to_vec()).or_default().push(led);
+        }
+    }
+}
