@@ -25,7 +25,7 @@ pub(crate) struct Size {
 
 /// Runs until the node stops.
 pub(crate) async fn keep(node: Node<State>, size: Size) {
-    // The state of the plan and of the groups when they were last compared without an error.
+    // The state of the plan, the groups and the connections when they were last compared without an error.
     let mut compared = None;
     loop {
         tokio::select! {
@@ -35,8 +35,9 @@ pub(crate) async fn keep(node: Node<State>, size: Size) {
         if let Err(error) = begin(&node, size).await {
             tracing::warn!(error, "the partitions are not planned yet");
         }
-        let present = (node.raft().metrics().borrow().applied, node.groups().revision());
-        if compared == Some(present) {
+        let applied = node.raft().metrics().borrow().applied;
+        let present = (applied, node.groups().revision(), node.raft_node().undialled_nodes());
+        if compared.as_ref() == Some(&present) {
             continue;
         }
         // A node with a new directory applies the plan from its beginning, and must not create what was planned long ago.
@@ -133,7 +134,8 @@ async fn lead_as_planned(
         reached(node, group.id(), Stage::Complete).await?;
     }
     let planned = place.nodes.first().copied();
-    if planned != Some(me) && answers {
+    let is_undialled = planned.is_some_and(|id| node.raft_node().undialled_nodes().contains(&id));
+    if planned != Some(me) && answers && !is_undialled {
         return group.transfer_leader(planned).await.map(drop).map_err(|error| error.to_string());
     }
     // Their nodes notice it and remove the data.
