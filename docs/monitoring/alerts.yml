@@ -89,6 +89,13 @@ groups:
           severity: critical
         annotations:
           summary: "writes to {{ $labels.job }} keep ending with an unknown outcome"
+      - alert: RaftSnapshotsFail
+        expr: raft_snapshots_failing > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the snapshots of {{ $labels.instance }} fail again and again"
       - alert: RaftDiskLow
         expr: raft_disk_free_bytes < raft_disk_needed_bytes + 256 * 1024 * 1024
         for: 5m

@@ -72,3 +72,14 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="RaftLeaderUndialled", job="stays"}', value: 1 }
+
+  - name: snapshots that keep failing are a warning
+    interval: 1m
+    input_series:
+      - { series: 'raft_snapshots_failing{job="failing"}', values: 1+0x10 }
+      - { series: 'raft_snapshots_failing{job="mended"}', values: 1+0x7 0 0 0 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftSnapshotsFail", job="failing"}', value: 1 }

@@ -277,6 +277,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let both =
             [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
         shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
+        let help = "The groups in which the last snapshots of this node have failed";
+        shown.gauge("snapshots_failing", help, self.failing_snapshots().len());
         shown.gauge(
             "state_differs",
             "1 if the state has differed from the leader's",

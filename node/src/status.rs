@@ -277,6 +277,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             ..NodeStatus::default()
         };
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
+        status.waiting_for.extend(self.waits_for_snapshots());
         match replica.own() {
             Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
             None => status.waiting_for.extend(self.why_cut_off(&metrics)),

@@ -76,7 +76,7 @@
 //!   do at the same time.
 //! - `tail` keeps the newest entries in memory, and `budget` counts the bytes in use.
 //! - `log_reader` reads the log, and notices damaged entries.
-//! - `state_machine` applies entries, which `batches` cuts to size.
+//! - `state_machine` applies entries, which `batches` cuts to size. A [`SnapshotFailure`] says why it has no newer snapshot.
 //! - `journey` reports how far each write has come on this node, with a span for each. [`WriteTimes`] says how long writes take.
 //! - `state_hash` compares the states of the nodes, and `leadership` informs the application about its leader.
 
@@ -104,6 +104,7 @@ mod raft;
 mod restore;
 mod server;
 mod sleepers;
+mod snapshot_failure;
 mod start;
 mod state_hash;
 mod state_machine;
@@ -126,6 +127,7 @@ pub use openraft_adapters::Fatal;
 pub use openraft_replication::ReplicationConfig;
 pub use raft::{Raft, RaftParts, ReadPolicy};
 pub use sleepers::Sleepers;
+pub use snapshot_failure::SnapshotFailure;
 pub use state_hash::StateHashMismatch;
 pub use trigger::Trigger;
 pub use write_times::{TimeCounts, WriteTimes};

@@ -19,6 +19,7 @@ use crate::inbox::Inbox;
 use crate::leadership::Hooks;
 use crate::log_reader::LogReader;
 use crate::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
+use crate::snapshot_failure::LastSnapshot;
 use crate::state_machine::WeakSnapshots;
 use crate::write_times::{Counted, WriteTimes};
 use crate::{
@@ -99,6 +100,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     /// Why the core has ended; empty while it runs.
     pub(crate) fatal: Arc<OnceLock<Fatal>>,
     pub(crate) write_times: Counted,
+    pub(crate) last_snapshot: LastSnapshot,
     /// Locked by the one caller that waits for a change of the metrics. The others wait for the lock.
     pub(crate) waiting: Mutex<()>,
 }

@@ -25,6 +25,7 @@ use crate::pending::PendingWrites;
 use crate::raft::HandleState;
 use crate::restore::{Ask, Restoring, lacks_its_state};
 use crate::sleepers::Sleepers;
+use crate::snapshot_failure::LastSnapshot;
 use crate::state_machine::{Applier, StateMachineLane};
 use crate::tail::Tail;
 use crate::write_times::Counted;
@@ -163,7 +164,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let fatal = Arc::new(OnceLock::new());
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
-        let write_times = Counted::default();
+        let (write_times, last_snapshot) = (Counted::default(), LastSnapshot::default());
         let work = Work::new(pending, write_times.clone());
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
@@ -183,6 +184,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             state_machine_done,
             sleepers,
             fatal: fatal.clone(),
+            last_snapshot: last_snapshot.clone(),
             work,
         });
         let shared = HandleState {
@@ -198,6 +200,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             hooks,
             fatal,
             write_times,
+            last_snapshot,
             waiting: Mutex::default(),
             config,
         };

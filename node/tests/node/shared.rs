@@ -14,6 +14,9 @@ use tokio::sync::Semaphore;
 pub(crate) const OLD_WORD: &str = "a word of an old format";
 pub(crate) static OLD_WORD_IS_FORGOTTEN: AtomicBool = AtomicBool::new(false);
 
+/// The application cannot restore a state whose last word is this one.
+pub(crate) const BAD_LAST_WORD: &str = "a word after which no snapshot succeeds";
+
 /// A command and a query that add a permit to [`HELD`], and then block their thread until they get one of [`RELEASED`].
 pub(crate) const SLOW_WORD: &str = "wait";
 pub(crate) const SLOW_QUERY: usize = usize::MAX - 1;
@@ -59,6 +62,9 @@ impl App for Words {
         let words: Self = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
         if OLD_WORD_IS_FORGOTTEN.load(Ordering::Relaxed) && words.0.iter().any(|word| word == OLD_WORD) {
             return Err(io::Error::other("an unknown format"));
+        }
+        if words.0.last().is_some_and(|word| word == BAD_LAST_WORD) {
+            return Err(io::Error::other("a bad last word"));
         }
         Ok(words)
     }

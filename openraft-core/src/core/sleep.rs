@@ -83,7 +83,7 @@ impl<C: RaftTypeConfig> Work<C> {
 impl<C: RaftTypeConfig, W> RaftCore<C, W> {
     /// The same core with other work.
     fn with_work<V>(self, change: impl FnOnce(W) -> V) -> RaftCore<C, V> {
-        let Self { config, me, env, engine, budget, tail, log, reader, factory, .. } = self;
+        let Self { config, me, env, engine, budget, tail, log, reader, factory, last_snapshot, .. } = self;
         let Self { state_machine, metrics, hooks, inbox, state_machine_done, sleepers, fatal, work, .. } =
             self;
         RaftCore {
@@ -103,6 +103,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
             state_machine_done,
             sleepers,
             fatal,
+            last_snapshot,
             work: change(work),
         }
     }

@@ -199,16 +199,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::SnapshotBuilt { result: Ok(meta) } => {
                 tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
+                self.last_snapshot.note(None);
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
             }
             Notification::SnapshotBuilt { result: Err(error) } => {
                 tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
+                self.last_snapshot.note(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
             }
             Notification::SnapshotInstalled { result } => {
                 if let Err(error) = &result {
                     tracing::warn!(id = %self.me.node_id, %error, "the snapshot of another node was not installed");
                 }
+                self.last_snapshot.note(result.as_ref().err());
                 self.work.repair.installs_snapshot(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
             }

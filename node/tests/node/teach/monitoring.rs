@@ -6,11 +6,12 @@ use std::path::Path;
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
-use openraft_node::{Node, Tls, TlsFiles};
+use openraft_node::{Node, Raft, Tls, TlsFiles};
 use tower_service::Service;
 
 use super::nodes::{Words, addresses, cluster, end, node, soon, until};
 use crate::certificates::Ca;
+use crate::shared::BAD_LAST_WORD;
 
 /// All names of metrics in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
@@ -85,5 +86,33 @@ async fn a_leader_with_a_dead_follower_serves_and_one_without_a_quorum_does_not(
 
     end(nodes.pop()).await;
     until(|| shows(&nodes[0], "raft_serves 0")).await;
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_that_fail_again_and_again_show_in_status_and_metrics_until_one_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, nodes) = cluster::<Words>(dir.path(), 1).await;
+    let (node, seven) = (&nodes[0], nodes[0].groups().lead(7).await.unwrap());
+    let shows = |line: &str| node.raft_node().prometheus().lines().any(|found| found == line);
+    let fail = async |raft: &Raft<_>, in_a_row| {
+        assert!(raft.trigger().snapshot().await.unwrap());
+        until(|| raft.snapshot_failure().is_some_and(|failure| failure.in_a_row == in_a_row)).await;
+    };
+    seven.write(BAD_LAST_WORD.to_owned()).await.unwrap();
+    fail(seven.raft(), 1).await;
+    assert!(node.status().waiting_for.is_empty() && shows("raft_snapshots_failing 0"));
+    fail(seven.raft(), 2).await;
+    for said in [node.status().waiting_for.concat(), seven.status().waiting_for.concat()] {
+        assert!(said.contains("a snapshot of the group 7") && said.contains("a bad last word"), "{said}");
+    }
+    node.write(BAD_LAST_WORD.to_owned()).await.unwrap();
+    fail(node.raft(), 1).await;
+    fail(node.raft(), 2).await;
+    assert!(shows("raft_snapshots_failing 2") && shows("raft_serves 1"));
+
+    seven.write("a better one".to_owned()).await.unwrap();
+    assert!(seven.raft().trigger().snapshot().await.unwrap());
+    until(|| shows("raft_snapshots_failing 1") && seven.status().waiting_for.is_empty()).await;
     end(nodes).await;
 }
