@@ -34,6 +34,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
+      - alert: RaftGroupFailed
+        expr: raft_groups_failed > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have failed"
       - alert: RaftLeaderUndialled
         expr: raft_leaders_undialled > 0
         for: 1m

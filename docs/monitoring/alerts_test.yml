@@ -83,3 +83,15 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="RaftSnapshotsFail", job="failing"}', value: 1 }
+
+  - name: a replica that has failed is a warning, also if its group has a leader
+    interval: 1m
+    input_series:
+      - { series: 'raft_groups_failed{instance="a"}', values: 1+0x5 }
+      - { series: 'raft_groups_without_leader{instance="a"}', values: 0+0x5 }
+      - { series: 'raft_groups_failed{instance="b"}', values: 0+0x5 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftGroupFailed", instance="a"}', value: 1 }
