@@ -46,7 +46,9 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     async fn clear(&self, group: u64) -> Result<(), StorageError> {
         self.handle.shared.check_writable()?;
         self.handle.logs.remove(group).await?;
-        SledStore::snapshots(self, group).remove_all().await
+        SledStore::snapshots(self, group).remove_all().await?;
+        self.snapshots.forget_unused();
+        Ok(())
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {

@@ -84,7 +84,14 @@ impl<C: RaftTypeConfig> Group<C> {
 }
 
 /// The snapshots of all groups.
-pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<LiteMap<u64, Arc<Group<C>>>>);
+pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<Groups<C>>);
+
+struct Groups<C: RaftTypeConfig> {
+    known: LiteMap<u64, Arc<Group<C>>>,
+    /// The number of the first snapshot of any other group. No forgotten group has used it: a snapshot of one may still be read,
+    /// and then removes the file with its number.
+    first_number: u64,
+}
 
 impl<C: RaftTypeConfig> Registry<C> {
     pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, Found<C>>) -> Self {
@@ -94,17 +101,31 @@ impl<C: RaftTypeConfig> Registry<C> {
             let is_lost = current.is_none();
             groups.insert(group, Group::new(current, number + 1, is_lost));
         }
-        Self(Mutex::new(groups))
+        Self(Mutex::new(Groups { known: groups, first_number: 1 }))
     }
 
     pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {
-        let of_group = locked(&self.0).entry(group).or_insert_with(|| Group::new(None, 1, false)).clone();
+        let Groups { known, first_number } = &mut *locked(&self.0);
+        let of_group = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
         SledSnapshots { handle: handle.clone(), group, of_group }
+    }
+
+    /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`SledSnapshots`].
+    pub(crate) fn forget_unused(&self) {
+        let Groups { known, first_number } = &mut *locked(&self.0);
+        known.retain(|_, group| {
+            if Arc::strong_count(group) > 1 {
+                return true;
+            }
+            let state = locked(&group.state);
+            *first_number = state.next_number.max(*first_number);
+            state.current.is_some() || state.received.is_some() || state.found_lost
+        });
     }
 
     /// The groups that have a current snapshot, in ascending order.
     pub(crate) fn groups(&self) -> Vec<u64> {
-        let groups = locked(&self.0);
+        let groups = &locked(&self.0).known;
         groups.iter().filter(|(_, group)| locked(&group.state).current.is_some()).map(|(id, _)| *id).collect()
     }
 }
@@ -316,5 +337,39 @@ impl<C: RaftTypeConfig> SnapshotStore<C> for SledSnapshots<C> {
 
     async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
         SledSnapshots::install(self, meta).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::GroupStore;
+
+    use super::*;
+    use crate::{SledOptions, SledStore};
+
+    openraft_adapters::declare_raft_types!(T: D = Vec<u8>);
+
+    #[tokio::test]
+    async fn a_group_that_was_cleared_is_forgotten_and_the_numbers_of_its_files_are_not_used_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
+        let known = || locked(&store.snapshots.0).known.keys().copied().collect::<Vec<_>>();
+        let next_number = |group| locked(&store.snapshots(group).of_group.state).next_number;
+        let meta = SnapshotMetaOf::<T> {
+            last_log_id: None,
+            membership: Default::default(),
+            snapshot_id: "a".to_owned(),
+        };
+        for group in [7, 8] {
+            store.snapshots(group).write(meta.clone(), "state".into()).await.unwrap();
+        }
+        let (unused, in_use) = (next_number(7), store.snapshots(9));
+        store.clear(7).await.unwrap();
+        store.clear(9).await.unwrap();
+        assert_eq!(known(), [8, 9]);
+        drop(in_use);
+        store.clear(8).await.unwrap();
+        assert!(known().is_empty());
+        assert!(next_number(7) >= unused);
     }
 }
