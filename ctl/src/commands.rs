@@ -5,6 +5,7 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
 
+use crate::discard::{self, DiscardOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
 use crate::options::{HealthOptions, MemberCommand};
@@ -14,7 +15,7 @@ use crate::{Command, Program, members};
 const WHOLE_CLUSTER: &str = "whole_cluster";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `member replace`, `member remove --despite-groups` and `health --cluster`.
+/// An operator's commands: those of [`Command`], and `discard`, `member replace`, `member remove --despite-groups` and `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(Chosen);
 
@@ -23,6 +24,7 @@ enum Chosen {
     ClusterHealth(HealthOptions),
     RemoveDespiteGroups(MemberCommand),
     Replace(ReplaceOptions),
+    Discard(DiscardOptions),
     Other(Command),
 }
 
@@ -36,6 +38,7 @@ impl Commands {
             Chosen::ClusterHealth(options) => health::check(options, Scope::Cluster).await,
             Chosen::RemoveDespiteGroups(command) => members::run(command, members::Groups::Ignore).await,
             Chosen::Replace(options) => replace::replace(options).await,
+            Chosen::Discard(options) => discard::discard(options).await,
             Chosen::Other(command) => command.run(program).await,
         }
     }
@@ -60,6 +63,9 @@ fn with_additions(program: clap::Command) -> clap::Command {
         let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
         health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
     });
+    let discard = DiscardOptions::augment_args(clap::Command::new("discard")).about(discard::ABOUT);
+    let program =
+        program.subcommand(discard.long_about(format!("{}.\n\n{}", discard::ABOUT, discard::DETAILS)));
     change(program, "member", |member| {
         let member = change(member, "remove", |remove| {
             let help = "Remove the node even if a group then has no majority of voters that answer. Its data may be lost";
@@ -84,7 +90,7 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        Command::has_subcommand(name)
+        name == "discard" || Command::has_subcommand(name)
     }
 }
 
@@ -92,6 +98,9 @@ impl FromArgMatches for Commands {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         if let Some(replace) = matches_of(matches, &["member", "replace"]) {
             return ReplaceOptions::from_arg_matches(replace).map(|options| Self(Chosen::Replace(options)));
+        }
+        if let Some(discard) = matches_of(matches, &["discard"]) {
+            return DiscardOptions::from_arg_matches(discard).map(|options| Self(Chosen::Discard(options)));
         }
         let is_set =
             |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));

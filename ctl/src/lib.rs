@@ -41,7 +41,7 @@
 //!
 //! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options. [`Program`]: whose commands they are.
 //! - [`status`], with the [`table`] of nodes, and `health`. [`members`]: who is in the cluster; `replace` brings one back.
-//!   [`groups`]: its groups. [`orders`]: transfer of
+//!   [`groups`]: its groups; `discard` drops a replica of one. [`orders`]: transfer of
 //!   leadership, snapshots, the version. [`backup`]: a backup and its restoring; [`download`] copies it.
 //! - [`doctor`], [`recover`], [`go_back`]: for directories of nodes that do not run.
 //! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
@@ -58,6 +58,7 @@ pub mod backup;
 pub mod client;
 mod command;
 mod commands;
+mod discard;
 pub mod doctor;
 pub mod download;
 pub mod exit;

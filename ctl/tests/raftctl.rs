@@ -157,6 +157,28 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_is_discarded_on_the_node_that_is_named_and_on_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    nodes[1].groups().lead(7).await.unwrap();
+    for (endpoints, node, words) in [
+        (&*endpoints, "1", "no replica of the group 7"),
+        (nodes[1].address(), "3", "not among the endpoints"),
+    ] {
+        let said = failed(endpoints, &["discard", "7", "--node", node]).await;
+        assert!(said.contains(words) && nodes[1].groups().list().len() == 1, "{said}");
+    }
+    let said = done(&endpoints, &["discard", "7", "--node", "2"]).await;
+    assert!(
+        Path::new(said.lines().last().unwrap()).is_dir() && nodes[1].groups().list().is_empty(),
+        "{said}"
+    );
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endpoints_of_two_clusters_are_not_taken_for_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();

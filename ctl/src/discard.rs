@@ -1,0 +1,71 @@
+//! `discard`: drops one node's replica of a group.
+
+use clap::Args;
+use http::Method;
+use serde::{Deserialize, Serialize};
+
+use crate::client::{Answered, CallError, Repeat};
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::status::{answering, one_cluster};
+use crate::verdict::{Verdict, judge};
+use crate::wire::GROUPS_PATH;
+
+pub(crate) const ABOUT: &str = "Drop one node's replica of a group";
+pub(crate) const DETAILS: &str = "\
+    For a replica that has failed, or cannot leave its group. This works in every state of the replica, and needs no leader. Its \
+    data moves to a subdirectory of the node's directory.\n\n\
+    The group loses a voter, as if that node had lost its disk. Check first with `groups` that the other voters are a majority.";
+
+#[derive(Args, Debug)]
+pub(crate) struct DiscardOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The number of the group.
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    group: u64,
+    /// The id of the node that has the replica. It must be among the endpoints.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    node: u64,
+    /// Drop it even if a part of its data cannot be read. That part is not kept.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Discarded {
+    kept_in: String,
+}
+
+pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
+    let DiscardOptions { cluster, output, group, node, force } = options;
+    let client = cluster.client()?;
+    let found = answering(&client).await;
+    one_cluster(&found)?;
+    let Some((endpoint, _)) = found.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.id == node))
+    else {
+        let message = format!("node {node} is not among the endpoints that answer; nothing was changed");
+        return Err(Failure::error(message));
+    };
+    // It is sent once: the node may have joined the group again before a second request arrives.
+    let call = Call::new(Method::POST, format!("{GROUPS_PATH}/{group}/discard?force={force}"));
+    let answer = match judge(client.ask(endpoint, &call).await, Repeat::OnlyIfNotDone, None) {
+        Verdict::Done(answer) => answer,
+        Verdict::Stop(CallError::OutcomeUnknown { reason }) | Verdict::Next { reason, maybe_done: true } => {
+            return Err(Failure::OutcomeUnknown(format!(
+                "outcome unknown: {reason}; the node may still be copying the data, and `groups` shows whether it has the replica"
+            )));
+        }
+        Verdict::Stop(error) => return Err(error.of_an_earlier_release("discard a replica")),
+        Verdict::Later { reason } | Verdict::Ask { reason, .. } | Verdict::Next { reason, .. } => {
+            return Err(Failure::error(reason));
+        }
+    };
+    let answer: Discarded = Answered { answer, attempts: 1, waited: false }.json("the replica is dropped")?;
+    let text = format!("ok, node {node} has dropped the group {group}. Its data is in\n{}\n", answer.kept_in);
+    output.show(&answer, text)
+}
