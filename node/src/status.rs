@@ -115,7 +115,7 @@ pub struct DiskStatus {
     pub bytes: u64,
     /// The longest time that a sync took, in microseconds.
     pub longest_sync_us: u64,
-    /// How many bytes are left on the disk.
+    /// How many bytes are left on the disk; 0 if it has no inodes left.
     pub free_bytes: u64,
     /// If less is left, the node writes no snapshot, and its log grows.
     pub needed_bytes: u64,
@@ -126,12 +126,23 @@ impl DiskStatus {
     fn shortage(&self) -> Option<String> {
         let short = self.free_bytes < self.needed_bytes;
         let (free, needed) = (self.free_bytes >> 20, self.needed_bytes >> 20);
+        let or_inodes = if self.free_bytes == 0 { " (or no inodes)" } else { "" };
         short.then(|| {
             format!(
-                "for room on its disk: {free} MiB are left, and below {needed} it writes no snapshot, so that its log grows"
+                "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} it writes no snapshot, so that its log grows"
             )
         })
     }
+}
+
+/// Why a node with a leader has not caught up in time. `is_writing` says whether some of its entries are not durable yet.
+fn why_behind(disk: Option<&DiskStatus>, is_writing: bool) -> String {
+    let cause = match disk.and_then(DiskStatus::shortage) {
+        Some(shortage) => format!("it waits {shortage}"),
+        None if is_writing => "its disk has not written all its entries, and may be slow or stuck".to_owned(),
+        None => "it is catching up, or has lost its leader".to_owned(),
+    };
+    format!("the node did not have everything that is committed within a second: {cause}")
 }
 
 /// A node of the cluster, as another one finds it.
@@ -372,8 +383,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             Ok(Ok(_) | Err(ReadIndexError::Overloaded)) => Ok(()),
             Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
             Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
-                "the node did not have everything that is committed within a second: it is catching up, or has lost its leader"
-                    .to_owned()
+                let disk = (self.host().disk)();
+                let metrics = self.raft().metrics();
+                let metrics = metrics.borrow();
+                why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
             })),
         }
     }
@@ -601,5 +614,19 @@ mod tests {
         let earlier: DiskStatus =
             serde_json::from_str(r#"{"syncs":1,"bytes":2,"longest_sync_us":3}"#).unwrap();
         assert_eq!((earlier.syncs, earlier.shortage()), (1, None), "a node that does not say it");
+    }
+
+    #[test]
+    fn a_node_that_is_behind_names_its_disk_if_that_is_full_or_has_not_written() {
+        let disk = |free_bytes| DiskStatus { free_bytes, needed_bytes: 100, ..DiskStatus::default() };
+        for (free, is_writing, words) in [
+            (0, true, "0 MiB are left (or no inodes)"),
+            (99, false, "for room on its disk"),
+            (100, true, "slow or stuck"),
+            (100, false, "catching up"),
+        ] {
+            let said = why_behind(Some(&disk(free)), is_writing);
+            assert!(said.contains(words), "{said}");
+        }
     }
 }

@@ -286,9 +286,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     /// The room that is left on the disk, in bytes. If it is less than [`snapshot_room_bytes`](Self::snapshot_room_bytes), no
-    /// snapshot is written, and the log grows. Unlimited if the system does not say it.
+    /// snapshot is written, and the log grows. Unlimited if the system does not say it, and 0 if the disk has no inodes left.
     pub fn free_bytes(&self) -> u64 {
-        self.handle.shared.room()
+        crate::disk::room_for_files(self.dir())
     }
 
     /// The room that must be left on the disk before a snapshot is written, in bytes.
