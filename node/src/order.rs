@@ -8,11 +8,12 @@ use openraft_client::api::Effect;
 use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, ClusterVersion, HumanTime, InvalidChange, LogId,
-    MembershipChange, Replica,
+    MembershipChange, Replica, TransferRefused,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::NodeTypeConfig;
+use crate::census::named;
 use crate::host::Host;
 
 /// The largest encoded size of an order without the proposal in it: its kind and its client session.
@@ -273,6 +274,16 @@ async fn is_removed<C: NodeTypeConfig>(raft: &Raft<C>, replica: Replica<u64>) ->
     settled.map(|m| !m.membership.membership.knows(&replica)).map_err(|_| "the node has ended".to_owned())
 }
 
+/// Why the leader `me` cannot hand over to the node `to`, or to any other one.
+fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
+    match to {
+        Some(to) if voters.contains(&to) => format!("node {to} does not answer the leader"),
+        Some(to) => format!("there is no such voter: node {to} is not among {}", named("voter", &voters)),
+        None if voters.iter().all(|id| *id == me) => format!("node {me} is the only voter"),
+        None => "no other voter answers the leader".to_owned(),
+    }
+}
+
 async fn transfer<C: NodeTypeConfig>(raft: &Raft<C>, to: Option<u64>) -> Outcome {
     let (me, leader) = {
         let metrics = raft.metrics();
@@ -284,6 +295,9 @@ async fn transfer<C: NodeTypeConfig>(raft: &Raft<C>, to: Option<u64>) -> Outcome
     }
     match raft.transfer_leader(to).await {
         Ok(()) => Outcome::done(&me),
+        Err(TransferError::Refused(TransferRefused::NoTarget)) => {
+            Outcome::Refused(why_no_target(raft.metrics().borrow().membership.membership.voter_ids(), me, to))
+        }
         Err(error @ TransferError::NotLeader(_)) => Outcome::NotTaken(error.to_string()),
         Err(error @ TransferError::Refused(_)) => Outcome::Refused(error.to_string()),
         // The node has failed, or the error is of a newer kind. The order may still take effect.

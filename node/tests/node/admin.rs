@@ -70,7 +70,7 @@ async fn what_an_operator_gets_wrong_is_answered_with_a_code_and_what_to_do() {
         ("PUT", "members/4?address=a:1", 400, "bad_query", "store_id=STORE"),
         ("PUT", "members/4?address=nowhere&store_id=1", 400, "bad_query", "host:port"),
         ("POST", "members/4/promote", 409, "change_refused", "node 4 is not a member"),
-        ("POST", "transfer-leader?to=9", 409, "transfer_failed", "no such voter"),
+        ("POST", "transfer-leader?to=9", 409, "transfer_failed", "no such voter: node 9 is not among"),
         ("POST", "transfer-leader?too=1", 400, "bad_query", "?to=ID"),
     ] {
         let answer = request(nodes[1].address(), method, &format!("/node/v1/{path}"), b"").await;
