@@ -10,7 +10,9 @@ pub enum AddressError {
     #[error("`{0}` has no host; write HOST:PORT, as in 127.0.0.1:7101")]
     NoHost(String),
     /// The port is no number from 1 to 65535.
-    #[error("`{0}` does not end in a port number from 1 to 65535")]
+    #[error(
+        "`{0}` does not end in a port number from 1 to 65535; an IPv6 address needs brackets, as in [::1]:7101"
+    )]
     BadPort(String),
     /// It is the URL of another protocol.
     #[error(
@@ -89,6 +91,7 @@ mod tests {
             ("http://a:1/v1/kv/k", "has a path"),
             ("http://a", "`a` has no port"),
             ("http://", "has no port"),
+            ("::1:7101", "needs brackets"),
         ] {
             let error = parse_endpoint(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text:?} gives {error:?}, not {expected:?}");
