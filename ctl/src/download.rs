@@ -14,10 +14,12 @@ use openraft_node::HumanTime;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::replacement::Replacement;
+use crate::client::Client;
 use crate::exit::Failure;
 use crate::http::{Call, Http};
 use crate::options::ClusterOptions;
 use crate::progress::Progress;
+use crate::status::answering;
 use crate::wire::{self, ErrorBody};
 
 /// Reads a file that was just written, and says what it holds.
@@ -44,7 +46,7 @@ pub(crate) async fn download_checked<T>(
     let visible = output.is_some() || !std::io::stdout().is_terminal();
     let progress = Progress::begin_if(visible, "copying the state of a node");
     let mut reasons = Vec::new();
-    for endpoint in client.endpoints() {
+    for endpoint in silent_ones_last(&client).await {
         match open(client.http(), endpoint, call, patience).await {
             Ok(response) if response.status().is_success() => {
                 let body = response.into_body();
@@ -67,6 +69,16 @@ pub(crate) async fn download_checked<T>(
         }
     }
     Err(Failure::error(format!("no endpoint gives its state: {}", reasons.join("; "))))
+}
+
+/// The endpoints in their order, but those at the end that do not answer soon. A node that hangs would take all the patience.
+async fn silent_ones_last(client: &Client) -> Vec<&String> {
+    let mut endpoints: Vec<_> = client.endpoints().iter().collect();
+    if endpoints.len() > 1 {
+        let found = answering(client).await;
+        endpoints.sort_by_key(|endpoint| !found.iter().any(|(at, status)| at == *endpoint && status.is_ok()));
+    }
+    endpoints
 }
 
 /// The head of the answer. A node with much state takes its time for a snapshot: it is waited for as long as it says that it runs.

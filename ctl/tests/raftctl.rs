@@ -179,6 +179,19 @@ async fn a_replica_is_discarded_on_the_node_that_is_named_and_on_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_does_not_wait_for_a_first_endpoint_that_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (endpoints, file) =
+        (format!("{},{endpoints}", hangs.local_addr().unwrap()), dir.path().join("state"));
+    done(&endpoints, &["backup", file.to_str().unwrap(), "--timeout-ms", "600000"]).await;
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endpoints_of_two_clusters_are_not_taken_for_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
