@@ -10,7 +10,13 @@ use crate::http::Call;
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
 use crate::status::{answering, is_of_an_earlier_release, node_status};
+use crate::table::{aligned, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
+
+/// Between the columns of the list. A role may have single spaces in it.
+const GAP: &str = "  ";
+/// How much of a store id the list shows, as logs do. JSON has all of it.
+const STORE_DIGITS: usize = 8;
 
 /// Carries out one of the commands.
 pub async fn member(command: MemberCommand) -> Result<(), Failure> {
@@ -157,25 +163,29 @@ async fn list(client: &Client, output: OutputOptions) -> Result<(), Failure> {
         // It says this of the others only.
         (leader.matched_index, leader.reachable) = (status.flushed_index, Some(true));
     }
-    let line = |id: &str, role: &str, address: &str, matched: &str, reachable: &str, store: &str| {
-        format!("{id:<4}  {role:<22}  {address:<20}  {matched:<8}  {reachable:<9}  {store}\n")
+    let role = |member: &MemberStatus| match (member.id == status.id, member.voter, member.promote) {
+        (true, ..) => "leader",
+        (_, true, _) => "voter",
+        (_, _, true) => "learner, to be a voter",
+        _ => "learner",
     };
-    let mut out = Vec::new();
+    let mut rows = vec![["id", "role", "address", "matched", "reachable", "store"].map(str::to_owned)];
+    rows.extend(status.members.iter().map(|member| {
+        [
+            member.id.to_string(),
+            role(member).to_owned(),
+            member.address.clone(),
+            member.matched_index.map_or("-".to_owned(), |index| index.to_string()),
+            if member.reachable.unwrap_or(true) { "yes" } else { "no" }.to_owned(),
+            member.store_id.as_deref().unwrap_or("-").chars().take(STORE_DIGITS).collect(),
+        ]
+    }));
+    let (widths, mut out) = (widths_of(&rows), Vec::new());
     if !output.json {
-        out.extend(line("id", "role", "address", "matched", "reachable", "store").into_bytes());
+        out.extend(aligned(&rows[0], &widths, GAP).into_bytes());
     }
-    for member in &status.members {
-        let role = match (member.id == status.id, member.voter, member.promote) {
-            (true, ..) => "leader",
-            (_, true, _) => "voter",
-            (_, _, true) => "learner, to be a voter",
-            _ => "learner",
-        };
-        let matched = member.matched_index.map_or("-".to_owned(), |index| index.to_string());
-        let reachable = if member.reachable.unwrap_or(true) { "yes" } else { "no" };
-        let store = member.store_id.as_deref().unwrap_or("-");
-        let text = line(&member.id.to_string(), role, &member.address, &matched, reachable, store);
-        out.extend(output.form(&Shown { role, member }, text)?);
+    for (member, row) in status.members.iter().zip(&rows[1..]) {
+        out.extend(output.form(&Shown { role: role(member), member }, aligned(row, &widths, GAP))?);
     }
     say(out)
 }

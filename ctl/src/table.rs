@@ -28,19 +28,21 @@ impl Table {
             rows.push(HEADINGS.map(str::to_owned));
         }
         rows.extend(nodes.iter().map(row));
-        let widths = *self.widths.get_or_insert_with(|| {
-            let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-            std::array::from_fn(|column| widest(column).unwrap_or(0))
-        });
+        let widths = *self.widths.get_or_insert_with(|| widths_of(&rows));
         let gap = if widths.iter().sum::<usize>() + 2 * (widths.len() - 1) <= COLUMNS { "  " } else { " " };
-        let mut out = String::new();
-        for row in &rows {
-            let cells: Vec<String> =
-                row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-            let _ = writeln!(out, "{}", cells.join(gap).trim_end());
-        }
-        out + &notes(nodes)
+        rows.iter().map(|row| aligned(row, &widths, gap)).collect::<String>() + &notes(nodes)
     }
+}
+
+/// The width of the widest cell in each column.
+pub(crate) fn widths_of<const N: usize>(rows: &[[String; N]]) -> [usize; N] {
+    std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
+}
+
+/// One line of a table, with `gap` between its columns.
+pub(crate) fn aligned<const N: usize>(row: &[String; N], widths: &[usize; N], gap: &str) -> String {
+    let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+    format!("{}\n", cells.join(gap).trim_end())
 }
 
 fn row((endpoint, status): &Found) -> [String; HEADINGS.len()] {

@@ -74,6 +74,8 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     assert!(done(&endpoints, &["member", "remove", other]).await.contains("is removed"));
     let members = done(&endpoints, &["member", "list", "--json"]).await;
     assert_eq!(members.lines().count(), 2, "{members}");
+    let members = done(&endpoints, &["member", "list"]).await;
+    assert!(members.lines().count() == 3 && members.lines().all(|line| line.len() <= 80), "{members}");
 
     let arguments = ["restore", &file, "--data", &restored, "--id", "4", "--address", "127.0.0.1:9"];
     let said = done("", &arguments).await;
