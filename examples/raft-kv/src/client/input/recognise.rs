@@ -128,6 +128,17 @@ fn is_quoted(field: &[u8]) -> bool {
         && field.windows(2).any(|two| two == b"\"\"")
 }
 
+/// Whether there are several lines, and all have the same number of commas or of semicolons. One that a space follows is prose, and
+/// one in brackets belongs to a value.
+fn has_columns(text: &[u8]) -> bool {
+    let is_even = |separator: u8| {
+        let count = |line: &[u8]| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count();
+        let mut counts = numbered(text).map(|(_, line)| count(line));
+        matches!((counts.next(), counts.next()), (Some(first @ 1..), Some(second)) if first == second && counts.all(|count| count == first))
+    };
+    !text.iter().any(|byte| b"{[".contains(byte)) && (is_even(b',') || is_even(b';'))
+}
+
 /// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at all.
 fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
@@ -169,6 +180,11 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
             ));
         }
         found.push((number, "the comma is imported as a part of the key, which ends at the space"));
+    } else if let Some(number) = spaced.filter(|_| !tabs && has_columns(text)) {
+        found.push((
+            number,
+            "the key ends at the space, though all lines have columns; if this is CSV, use --format csv",
+        ));
     }
     Ok(found.iter().map(|(number, words)| format!("line {number}: {words}")).collect())
 }

@@ -156,6 +156,8 @@ fn lines_that_may_be_meant_otherwise_are_read_and_named() {
         (b"a\t\"say \"\"b\"\"\"\n", "line 1: the quotes"),
         (b"{\"a\": 1}\n{\"a\": 2}\n", "with its last value"),
         (b"name,city\na,b\n", "there is no header"),
+        (b"place name,country,zip\nNew York,US,10001\n", "line 1: the key ends at the space, though all"),
+        (b"New York;US\nSan Jose;US\n", "all lines have columns"),
         (b"key,value\n a ,b\n c ,b\n", "the spaces around the key \" a \""),
         (b"key,value,remark\na,b,c\n", "not `remark`"),
     ] {
