@@ -4,6 +4,7 @@ use clap::{ArgAction, Parser};
 
 /// A replicated key-value store: one node of it.
 #[derive(Debug, Parser)]
+#[command(version)]
 pub(crate) struct Flags {
     /// This node: its position in the list, from 1.
     #[arg(long, default_value_t = 1)]
