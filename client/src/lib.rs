@@ -61,7 +61,7 @@ pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
 pub use openraft_engine::LogId;
-pub use openraft_network_http::{Dns, Resolver, Tls, TlsError, TlsFiles, TlsMode};
+pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, TlsMode, TokenHolder};
 pub use token::{Token, TokenError};
 
 /// What `openraft-node` and `openraft-ctl` need besides. It may change with every release.

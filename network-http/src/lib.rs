@@ -12,6 +12,7 @@
 //! - `client`: [`HttpNetwork`], and the three connections to each peer.
 //! - `server`: [`serve`], and one task for each stream of a peer.
 //! - `tls`: [`Tls`], the certificates of both sides. `small_file` reads such files, up to a limit.
+//! - `tokens`: [`TokenSet`], the secrets that a program accepts and sends. `role`: [`Role`], what their holders are.
 //! - `gather`: writes the frames of a connection to its socket together.
 //! - [`HttpOptions`] and [`ServerLimits`]: every time and size that can be set.
 //!
@@ -68,10 +69,12 @@ mod golden;
 mod handshake;
 mod options;
 mod repair;
+mod role;
 mod server;
 mod small_file;
 mod snapshot_content;
 mod tls;
+mod tokens;
 mod traffic;
 mod transfers;
 mod turns;
@@ -79,10 +82,12 @@ mod wire;
 
 pub use client::{Dialer, Dns, HttpNetwork, PeerAddress, Resolver, Troubles, innermost};
 pub use options::{HttpOptions, ServerLimits};
+pub use role::Role;
 pub use server::{RaftSlot, ServerParts, serve, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;
 pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};
+pub use tokens::{TokenHolder, TokenSet};
 pub use traffic::{Distribution, LaneTraffic, PeerTraffic, Traffic};
 pub use transfers::{SnapshotLimits, SnapshotTotals, SnapshotTransfer, SnapshotTransfers};
 pub use wire::{KNOWN_VERSION_HEADER, WIRE_VERSION};

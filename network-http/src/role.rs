@@ -1,0 +1,43 @@
+//! `Role`: what the holder of a token or of a certificate is to a cluster.
+
+use std::fmt;
+
+/// What the holder of a token or of a certificate is to a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Role {
+    /// A member. It has every right, and only this role counts between nodes.
+    Node,
+    /// Who runs the cluster.
+    Operator,
+    /// Who uses the application.
+    Client,
+    /// Who watches status and metrics.
+    Monitor,
+}
+
+impl Role {
+    /// All roles.
+    pub const ALL: [Self; 4] = [Self::Node, Self::Operator, Self::Client, Self::Monitor];
+
+    /// Its name in files and messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Operator => "operator",
+            Self::Client => "client",
+            Self::Monitor => "monitor",
+        }
+    }
+
+    /// The role with this [`name`](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.name() == name)
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}

@@ -1,0 +1,73 @@
+//! The file of tokens. No error repeats a word of it, because any may be a secret.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use http::HeaderValue;
+
+use super::{SCHEME, TokenHolder};
+use crate::{Role, read_small_file};
+
+/// A shorter token could be guessed.
+const MIN_CHARACTERS: usize = 20;
+/// The limit for the file.
+const MAX_FILE_BYTES: u64 = 64 * 1024;
+
+/// One token.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Line {
+    /// The header that sends it. It is marked as sensitive, so `Debug` hides it.
+    pub(super) authorization: HeaderValue,
+    pub(super) holder: TokenHolder,
+}
+
+impl Line {
+    pub(super) fn secret(&self) -> &[u8] {
+        &self.authorization.as_bytes()[SCHEME.len()..]
+    }
+}
+
+/// The tokens in `file`, at least one.
+pub(super) fn read(file: &Path) -> Result<Vec<Line>, String> {
+    let bytes = read_small_file(file, MAX_FILE_BYTES)?;
+    parse(&String::from_utf8_lossy(&bytes)).map_err(|reason| format!("{} {reason}", file.display()))
+}
+
+pub(super) fn parse(text: &str) -> Result<Vec<Line>, String> {
+    let mut lines: Vec<Line> = Vec::new();
+    for (line, text) in (1..).zip(text.lines()) {
+        let mut words = text.split_whitespace();
+        let Some(token) = words.next() else { continue };
+        let authorization = header(token)?;
+        let role = words.next().map_or(Some(Role::Node), Role::named).ok_or_else(|| {
+            let roles = Role::ALL.map(Role::name).join(", ");
+            format!("has no role after the token in line {line}: the roles are {roles}")
+        })?;
+        let name = words.next().map(Arc::from);
+        if words.next().is_some() {
+            return Err(format!("has more than a token, a role and a name in line {line}"));
+        }
+        if lines.iter().any(|other| other.authorization == authorization && other.holder.role != role) {
+            return Err(format!("gives a second role to the token in line {line}: each role needs its own"));
+        }
+        lines.push(Line { authorization, holder: TokenHolder { role, name, line } });
+    }
+    if lines.is_empty() {
+        return Err("contains no token: write a long random one into it".to_owned());
+    }
+    Ok(lines)
+}
+
+fn header(token: &str) -> Result<HeaderValue, String> {
+    if token.len() < MIN_CHARACTERS {
+        return Err(format!(
+            "contains a token with less than {MIN_CHARACTERS} characters: it could be guessed"
+        ));
+    }
+    if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
+        return Err("contains a token with characters other than letters, digits and -._~+/=".to_owned());
+    }
+    let mut value = HeaderValue::from_str(&format!("{SCHEME}{token}")).map_err(|error| error.to_string())?;
+    value.set_sensitive(true);
+    Ok(value)
+}
