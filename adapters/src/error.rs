@@ -46,6 +46,12 @@ pub enum Fatal {
         "the node has stopped because it is being replaced: start it again, and it moves its files aside and joins with a new store"
     )]
     Replaced,
+    /// The cluster requires a token, and the node was started without one.
+    #[error(
+        "the cluster requires a token, and this node has none, so it would give the data to everybody: start it with the token \
+         of the cluster (--token-file)"
+    )]
+    NoToken,
 }
 
 /// Without the name of its Rust type, which says nothing to an operator.

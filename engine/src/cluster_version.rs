@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub const STATED: Self = Self(5);
     /// Clients have sessions, in which a repeated write takes effect once.
     pub const SESSIONS: Self = Self(6);
+    /// A membership can state that nodes demand the token from each other.
+    pub const TOKEN: Self = Self(7);
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -28,7 +30,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::SESSIONS;
+    pub const NEWEST: Self = Self::TOKEN;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

@@ -338,6 +338,16 @@ pub enum ChangeRefused<NID: NodeId> {
     /// the entry with which the change began. Otherwise nothing was changed.
     #[error("leadership was lost after the change had begun; its outcome is unknown: check the membership")]
     LeadershipLost,
+    /// The change needs a later version of the cluster.
+    #[error(
+        "the cluster has version {version}, and this needs version {needed}: end the upgrade with `raise-version` first"
+    )]
+    VersionTooLow {
+        /// The version of the cluster.
+        version: ClusterVersion,
+        /// The first version that allows the change.
+        needed: ClusterVersion,
+    },
 }
 
 /// The log id as text for an operator, `nothing` if there is none.

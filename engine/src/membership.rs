@@ -28,7 +28,7 @@ pub struct Member<NID, N> {
 /// Usually there is one voter set, and the membership is *uniform*. During a change there are two, and it is *joint*
 /// (thesis 4.3): then every decision needs a majority of both. A node that is in no voter set is a learner: it receives
 /// the log, but has no part in decisions. A membership is in force from the moment it is appended. It also states the
-/// [`ClusterVersion`], which a change of the members does not change.
+/// [`ClusterVersion`], and whether the token is required. A change of the members changes neither.
 ///
 /// Clones share the memory: in each group, several places keep the same membership.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -94,7 +94,21 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// The same members, with another version of the cluster.
     pub fn with_version(mut self, version: ClusterVersion) -> Self {
         Arc::make_mut(&mut self.0).voters.version = version;
+        let required = self.requires_token();
+        self.with_token_required(required)
+    }
+
+    /// The same members, which demand the token from each other or do not. Without voters, or in a version before
+    /// [`ClusterVersion::TOKEN`], they do not.
+    pub fn with_token_required(mut self, required: bool) -> Self {
+        let can_state_it = self.version() >= ClusterVersion::TOKEN && !self.is_empty();
+        Arc::make_mut(&mut self.0).voters.requires_token = required && can_state_it;
         self
+    }
+
+    /// The same members, with all that `other` states of the cluster: its version, and whether the token is required.
+    pub fn with_settings_of(self, other: &Self) -> Self {
+        self.with_version(other.version()).with_token_required(other.requires_token())
     }
 
     /// A membership that may break the rules, as a faulty peer could send it.
@@ -136,6 +150,11 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// The version of the cluster.
     pub fn version(&self) -> ClusterVersion {
         self.0.voters.version
+    }
+
+    /// Whether nodes demand the token from each other. The engine only keeps this; the network acts on it.
+    pub fn requires_token(&self) -> bool {
+        self.0.voters.requires_token
     }
 
     /// All voters of all sets.

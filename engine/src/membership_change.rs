@@ -138,14 +138,14 @@ where
         }
         if goal.voters == *old {
             let uniform = Self::unchecked_of(vec![goal.voters], goal.nodes.clone(), goal.nodes.into_keys())
-                .with_version(self.version());
+                .with_settings_of(self);
             return Ok((uniform != *self).then_some(uniform));
         }
         let remaining: Vec<NID> = goal.nodes.keys().copied().collect();
         let mut nodes = self.nodes().clone();
         nodes.extend(goal.nodes);
         let joint = Self::unchecked_of(vec![old.clone(), goal.voters], nodes, remaining);
-        Ok(Some(joint.with_version(self.version())))
+        Ok(Some(joint.with_settings_of(self)))
     }
 
     /// The uniform membership that ends the change under way; `None` if no change is under way.
@@ -154,7 +154,7 @@ where
         let stay = self.nodes().iter().filter(|(id, _)| self.remaining().contains(id));
         let nodes: BTreeMap<_, _> = stay.map(|(id, member)| (*id, member.clone())).collect();
         let remaining: Vec<NID> = nodes.keys().copied().collect();
-        Some(Self::unchecked_of(vec![new.clone()], nodes, remaining).with_version(self.version()))
+        Some(Self::unchecked_of(vec![new.clone()], nodes, remaining).with_settings_of(self))
     }
 
     /// The voters that the change under way adds: those of the second set that are not in the first one.

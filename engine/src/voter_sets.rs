@@ -1,4 +1,4 @@
-//! `VoterSets`: the voter sets of a membership and the cluster's version, in one serialised form.
+//! `VoterSets`: the voter sets of a membership and what it states of the cluster, in one serialised form.
 //!
 //! Release 0.1.0 reads a list of sets, without a version. A field cannot be added: serde formats that do not describe
 //! themselves would not read it. So empty sets after the real ones state the version: none for the first version, two
@@ -8,6 +8,9 @@
 //! tells it that the store is newer. Then it counts an empty set as one that agrees to everything, so the quorums stay
 //! the same. A single empty set must not be used: release 0.1.0 would take it for an unfinished change to no voters,
 //! and a leader would finish this change.
+//!
+//! From [`ClusterVersion::TOKEN`] on, an empty set before the real ones states that the token is required. Release 0.2.0 can
+//! still decode such a membership, and refuses it for its version.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -21,11 +24,13 @@ use crate::ClusterVersion;
 pub(crate) struct VoterSets<NID: Ord> {
     pub(crate) sets: Vec<BTreeSet<NID>>,
     pub(crate) version: ClusterVersion,
+    /// Set only from [`ClusterVersion::TOKEN`] on, and only if there are sets.
+    pub(crate) requires_token: bool,
 }
 
 impl<NID: Ord> From<Vec<BTreeSet<NID>>> for VoterSets<NID> {
     fn from(sets: Vec<BTreeSet<NID>>) -> Self {
-        Self { sets, version: ClusterVersion::FIRST }
+        Self { sets, version: ClusterVersion::FIRST, requires_token: false }
     }
 }
 
@@ -33,8 +38,9 @@ impl<NID: Ord + Serialize> Serialize for VoterSets<NID> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let above = usize::from(self.version.0.saturating_sub(ClusterVersion::FIRST.0));
         let empty = BTreeSet::new();
-        let sets: Vec<_> =
-            self.sets.iter().chain(iter::repeat_n(&empty, if above > 0 { above + 1 } else { 0 })).collect();
+        let before = self.requires_token.then_some(&empty);
+        let after = iter::repeat_n(&empty, if above > 0 { above + 1 } else { 0 });
+        let sets: Vec<_> = before.into_iter().chain(&self.sets).chain(after).collect();
         sets.serialize(serializer)
     }
 }
@@ -51,10 +57,14 @@ impl<'de, NID: Ord + Deserialize<'de>> Deserialize<'de> for VoterSets<NID> {
         sets.truncate(real);
         let version =
             u16::try_from(empty - 1).ok().and_then(|above| ClusterVersion::FIRST.0.checked_add(above));
-        match version {
-            Some(version) => Ok(Self { sets, version: ClusterVersion(version) }),
-            None => Err(D::Error::custom(format!("{empty} empty voter sets state no version"))),
+        let Some(version) = version.map(ClusterVersion) else {
+            return Err(D::Error::custom(format!("{empty} empty voter sets state no version")));
+        };
+        let requires_token = version >= ClusterVersion::TOKEN && sets.first().is_some_and(BTreeSet::is_empty);
+        if requires_token {
+            sets.remove(0);
         }
+        Ok(Self { sets, version, requires_token })
     }
 }
 
@@ -83,13 +93,22 @@ mod tests {
         for above in 1..50 {
             for voters in [sets(&[&[1]]), sets(&[&[1, 2], &[3]])] {
                 let version = ClusterVersion(ClusterVersion::FIRST.0 + above);
-                let stated = VoterSets { sets: voters, version };
+                let stated = VoterSets { sets: voters, version, requires_token: false };
                 let (text, back) = through_json(&stated);
                 assert_eq!(back, stated);
                 let as_the_first_release: Vec<BTreeSet<u64>> = serde_json::from_str(&text).unwrap();
                 assert!(as_the_first_release.len() > 2, "{text}");
             }
         }
+    }
+
+    #[test]
+    fn an_empty_set_in_front_requires_the_token_but_only_in_a_version_that_knows_it() {
+        let stated =
+            VoterSets { sets: sets(&[&[1, 2]]), version: ClusterVersion::TOKEN, requires_token: true };
+        assert_eq!(through_json(&stated), ("[[],[1,2],[],[],[],[]]".to_owned(), stated));
+        let earlier: VoterSets<u64> = serde_json::from_str("[[],[1,2],[],[],[]]").unwrap();
+        assert_eq!((earlier.sets, earlier.requires_token), (sets(&[&[], &[1, 2]]), false));
     }
 
     #[test]

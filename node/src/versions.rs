@@ -108,7 +108,7 @@ impl<C: NodeTypeConfig> Versions<C> {
                 return Some(());
             }
             let raised = match plan {
-                Plan::Agreed(_) => raft.raise_agreed_version(to).await,
+                Plan::Agreed(_) => raft.raise_agreed_version(to, false).await,
                 Plan::Ask => raft.raise_version(Some(to)).await,
             };
             match Attempt::of(raised) {

@@ -94,18 +94,24 @@ pub(crate) struct Headline<C: RaftTypeConfig> {
     /// `standing`.
     state: Option<ServerState>,
     membership: Option<LogIdOf<C>>,
+    pub(crate) requires_token: bool,
 }
 
 impl<C: RaftTypeConfig> Default for Headline<C> {
     fn default() -> Self {
-        Self { standing: LeaderView::default(), state: None, membership: None }
+        Self { standing: LeaderView::default(), state: None, membership: None, requires_token: false }
     }
 }
 
 impl<C: RaftTypeConfig> Headline<C> {
     pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, standing: LeaderView<C>) -> Self {
         let state = standing.leader.is_none().then(|| engine.role());
-        Self { standing, state, membership: engine.membership().log_id }
+        Self {
+            standing,
+            state,
+            membership: engine.membership().log_id,
+            requires_token: engine.requires_token(),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
-//! The methods of `Raft` that change the membership and the version of the cluster.
+//! The methods of `Raft` that change the membership, and what it states of the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use openraft_engine::{
@@ -110,7 +111,8 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the cluster formed, that
-    /// all its nodes know the version `to`. So those need not answer now. Members that have joined since must.
+    /// all its nodes know the version `to`. So those need not answer now. Members that have joined since must. With
+    /// `requires_token`, the same entry [requires the token](Self::set_token_required).
     ///
     /// # Errors
     /// Like [`raise_version`](Self::raise_version).
@@ -120,8 +122,33 @@ impl<C: RaftTypeConfig> Raft<C> {
     pub async fn raise_agreed_version(
         &self,
         to: ClusterVersion,
+        requires_token: bool,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change(|tx| RaftMsg::RaiseAgreedVersion { to, tx }).await
+        self.change(|tx| RaftMsg::RaiseAgreedVersion { to, requires_token, tx }).await
+    }
+
+    /// Commits whether nodes demand the cluster's token from each other. The caller makes sure that all members have it, and the
+    /// server of each node acts on [`requires_token`](Self::requires_token). `openraft-node` does both.
+    ///
+    /// # Errors
+    /// Like [`change_membership_if`](Self::change_membership_if). Also if the cluster's version is before
+    /// [`ClusterVersion::TOKEN`].
+    ///
+    /// # Cancellation
+    /// Like [`change_membership`](Self::change_membership).
+    pub async fn set_token_required(
+        &self,
+        required: bool,
+        preconditions: Vec<ChangePrecondition<C::NodeId>>,
+    ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
+        self.change(|tx| RaftMsg::SetTokenRequired { required, preconditions: preconditions.clone(), tx })
+            .await
+    }
+
+    /// Whether this node knows of a committed entry by which it must demand the token from other nodes. It knows what its store
+    /// has as soon as it has started. A change wakes [`wait_for_event`](Self::wait_for_event).
+    pub fn requires_token(&self) -> bool {
+        self.shared.requires_token.load(Ordering::Acquire)
     }
 
     /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept changes, and

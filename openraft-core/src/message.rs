@@ -118,6 +118,13 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// A caller raises the version of a new cluster to one that all its first nodes know.
     RaiseAgreedVersion {
         to: ClusterVersion,
+        requires_token: bool,
+        tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
+    },
+    /// A caller sets whether nodes demand the cluster's token from each other.
+    SetTokenRequired {
+        required: bool,
+        preconditions: Vec<ChangePrecondition<C::NodeId>>,
         tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
     },
     /// A caller hands leadership over.

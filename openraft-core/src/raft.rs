@@ -1,6 +1,7 @@
 //! `Raft`: the handle through which an application uses its node.
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -91,6 +92,8 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) log: Weak<LogReader<C>>,
     pub(crate) snapshots: WeakSnapshots<C>,
     pub(crate) metrics: watch::Receiver<RaftMetrics<C>>,
+    /// Whether the committed membership requires the token.
+    pub(crate) requires_token: Arc<AtomicBool>,
     /// Whether the state machine keeps client sessions.
     pub(crate) keeps_sessions: bool,
     /// Limits how many messages from peers may wait for the core.

@@ -2,6 +2,7 @@
 //! ends them.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -140,6 +141,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let tail = Arc::new(Tail::new(budget.clone(), engine.last_log_id().next_index(), engine.purged()));
         let inbox = Inbox::new();
         let (metrics_tx, metrics) = watch::channel(RaftMetrics::of(me.node_id, &engine, &budget));
+        let requires_token = Arc::new(AtomicBool::new(engine.requires_token()));
         let (using, state_machine_done) = oneshot::channel();
         let using = Arc::new(using);
         let hooks = Hooks::new(using.clone());
@@ -179,6 +181,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             factory: network,
             state_machine,
             metrics: metrics_tx,
+            requires_token: requires_token.clone(),
             hooks: hooks.clone(),
             inbox: Owned(inbox.clone()),
             state_machine_done,
@@ -195,6 +198,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             log: reads,
             snapshots,
             metrics,
+            requires_token,
             keeps_sessions,
             peer_messages: Gate::new(config.max_peer_messages),
             hooks,

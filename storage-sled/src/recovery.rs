@@ -225,7 +225,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let alone = [me.node_id];
         let membership = Membership::try_new(vec![alone.into()], [(me.node_id, member)].into(), alone.into())
             .expect("one node that votes is a membership")
-            .with_version(old.version());
+            .with_settings_of(&old);
         let entry = Entry::new(log_id, EntryPayload::Membership(Box::new(membership)));
         // The hint counts only once the log holds its entry, and is durable with it.
         log.save_committed(log_id);

@@ -85,17 +85,57 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes have all shown that they understand `to` when
-    /// they formed it. These need not answer now. One that has since shown an older version still keeps the version down.
+    /// they formed it. These need not answer now. One that has since shown an older version still keeps the version down. With
+    /// `requires_token`, the same entry states that the token is required.
     pub fn raise_agreed_version(
         &mut self,
         now: Timestamp,
         token: u64,
         to: ClusterVersion,
+        requires_token: bool,
         known: &BTreeMap<NID, ClusterVersion>,
     ) {
         self.enter("raise_agreed_version");
-        let planned = self.plan_version(Some(to), known, Some(to));
+        let raised = self.plan_version(Some(to), known, Some(to));
+        let planned = raised.map(|raised| raised.map(|raised| raised.with_token_required(requires_token)));
         self.begin_or_refuse(now, token, planned);
+    }
+
+    /// States whether nodes demand the cluster's token from each other, with a membership entry that changes nothing else. The
+    /// caller has made sure that all members have it. Answers like [`change_membership`](Self::change_membership).
+    pub fn set_token_required(
+        &mut self,
+        now: Timestamp,
+        token: u64,
+        required: bool,
+        preconditions: &[ChangePrecondition<NID>],
+    ) {
+        self.enter("set_token_required");
+        let planned = self.plan_token_required(required, preconditions);
+        self.begin_or_refuse(now, token, planned);
+    }
+
+    /// Whether the last membership that is known to be committed requires the cluster's token. Those from before this node was
+    /// admitted do not count: a new node that receives them must not refuse its leader for what was taken back since.
+    pub fn requires_token(&self) -> bool {
+        let committed = &self.state.memberships[0].membership;
+        committed.requires_token() && (committed.knows(&self.config.replica) || self.is_removed())
+    }
+
+    fn plan_token_required(
+        &self,
+        required: bool,
+        preconditions: &[ChangePrecondition<NID>],
+    ) -> Planned<NID, N> {
+        self.may_change()?;
+        self.check_preconditions(preconditions)?;
+        let membership = &self.membership().membership;
+        let (version, needed) = (membership.version(), ClusterVersion::TOKEN);
+        if required && version < needed {
+            return Err(ChangeRefused::VersionTooLow { version, needed });
+        }
+        Ok((membership.requires_token() != required)
+            .then(|| membership.clone().with_token_required(required)))
     }
 
     /// The membership with the raised version; `None` if there is nothing to raise. The nodes of the first membership have shown

@@ -55,7 +55,7 @@ use state::{WaitingKind, WaitingReply};
 /// - *Requests*: [`initialize`](Engine::initialize), [`propose`](Engine::propose),
 ///   [`change_membership`](Engine::change_membership), [`force_membership_change`](Engine::force_membership_change),
 ///   [`raise_version`](Engine::raise_version), [`raise_agreed_version`](Engine::raise_agreed_version),
-///   [`transfer_leader`](Engine::transfer_leader),
+///   [`set_token_required`](Engine::set_token_required), [`transfer_leader`](Engine::transfer_leader),
 ///   [`read_index`](Engine::read_index), [`read_lease`](Engine::read_lease), [`await_applied`](Engine::await_applied),
 ///   [`forget_leader`](Engine::forget_leader), [`trigger_elect`](Engine::trigger_elect),
 ///   [`trigger_heartbeat`](Engine::trigger_heartbeat), [`trigger_snapshot`](Engine::trigger_snapshot).

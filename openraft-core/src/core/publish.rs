@@ -1,6 +1,7 @@
 //! Publishes the metrics, and logs changes of the role.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft_adapters::RaftTypeConfig;
@@ -71,6 +72,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return;
         }
         let event = headline != self.work.headline;
+        if event {
+            self.requires_token.store(headline.requires_token, Ordering::Release);
+        }
         // Intervals in which nothing was published are saved for the next turns.
         let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
         self.work.published_at = (beat + unused).min(now);

@@ -84,8 +84,8 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
     /// The same core with other work.
     fn with_work<V>(self, change: impl FnOnce(W) -> V) -> RaftCore<C, V> {
         let Self { config, me, env, engine, budget, tail, log, reader, factory, last_snapshot, .. } = self;
-        let Self { state_machine, metrics, hooks, inbox, state_machine_done, sleepers, fatal, work, .. } =
-            self;
+        let Self { state_machine, metrics, requires_token, hooks, inbox, state_machine_done, .. } = self;
+        let Self { sleepers, fatal, work, .. } = self;
         RaftCore {
             config,
             me,
@@ -98,6 +98,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
             factory,
             state_machine,
             metrics,
+            requires_token,
             hooks,
             inbox,
             state_machine_done,

@@ -268,10 +268,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let known = self.known_versions();
                 self.engine.raise_version(now, token, to, &known);
             }
-            RaftMsg::RaiseAgreedVersion { to, tx } => {
+            RaftMsg::RaiseAgreedVersion { to, requires_token, tx } => {
                 let token = self.token(Responder::Membership(tx));
                 let known = self.known_versions();
-                self.engine.raise_agreed_version(now, token, to, &known);
+                self.engine.raise_agreed_version(now, token, to, requires_token, &known);
+            }
+            RaftMsg::SetTokenRequired { required, preconditions, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                self.engine.set_token_required(now, token, required, &preconditions);
             }
             RaftMsg::TransferLeader { to, tx } => {
                 let token = self.token(Responder::Transfer(tx));

@@ -26,6 +26,7 @@ mod rests;
 mod returns;
 mod snapshots;
 mod spare_followers;
+mod token_required;
 mod transfers;
 mod versions;
 mod watchdog;

@@ -64,7 +64,7 @@ fn a_member_that_does_not_know_the_version_or_does_not_answer_keeps_it_down() {
 fn an_agreed_version_needs_no_answer_of_those_who_formed_the_cluster_but_of_all_others() {
     let agree = |node: &mut Bench, known: &[(u64, ClusterVersion)]| {
         let token = node.token();
-        node.engine.raise_agreed_version(node.now, token, STATED, &known.iter().copied().collect());
+        node.engine.raise_agreed_version(node.now, token, STATED, false, &known.iter().copied().collect());
         node.run();
         token
     };
