@@ -52,8 +52,12 @@
 //! cluster that the program understands. Release 0.1.0 does not send it, and is refused if its cluster has a later
 //! version.
 //!
-//! Without [`Tls`], nothing is encrypted or authenticated: the handshake protects against mistakes, not against an
-//! attacker who can reach the port.
+//! A node with a token sends it with every request, in the header `Authorization`. The server checks it only
+//! [on demand](RaftSlot::demand_token), and when a cluster forms. With `POST /raft/token`, a node asks whether another one sends the
+//! same token.
+//!
+//! Without [`Tls`], nothing is encrypted. Without it and without a token that is demanded, the handshake protects against mistakes,
+//! not against an attacker who can reach the port.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Sockets are not simulated: this crate runs on tokio's clock and tasks directly, and simulations use another network.
 

@@ -88,6 +88,8 @@ pub(crate) const FORM_PATH: &str = "/raft/form";
 pub(crate) const JOIN_PATH: &str = "/raft/join";
 /// The path of requests for entries or for a snapshot. Earlier releases answer 404.
 pub(crate) const REPAIR_PATH: &str = "/raft/repair";
+/// The path at which a node says whether it sends the same token as the one that asks. Earlier releases answer 404.
+pub(crate) const TOKEN_PATH: &str = "/raft/token";
 /// The path of requests about groups other than the first. Releases that know only one group answer 404.
 pub(crate) const GROUP_PATH: &str = "/raft/group";
 

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use http::header::{AUTHORIZATION, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use hyper::body::Body;
 use hyper::client::conn::http2;
@@ -69,11 +70,21 @@ pub(crate) fn no_node(target: &str, error: &dyn std::error::Error) -> NetworkErr
     NetworkError::unreachable_because(target, reason)
 }
 
-/// A request to `path` at `address`. Its header states the newest version of a cluster that this node understands.
-pub(crate) fn post<B>(target: &str, address: &str, path: &str, body: B) -> Result<Request<B>, NetworkError> {
+/// A request to `path` at `address`. Its header states the newest version of a cluster that this node understands, and
+/// `authorization` sends its token.
+pub(crate) fn post<B>(
+    target: &str,
+    address: &str,
+    path: &str,
+    authorization: Option<HeaderValue>,
+    body: B,
+) -> Result<Request<B>, NetworkError> {
     let uri = Uri::builder().scheme("http").authority(address).path_and_query(path).build();
     uri.and_then(|uri| {
-        let request = Request::builder().method(Method::POST).uri(uri);
+        let mut request = Request::builder().method(Method::POST).uri(uri);
+        if let Some(authorization) = authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
         request.header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0).body(body)
     })
     .map_err(|e| {
@@ -161,6 +172,8 @@ pub(crate) struct Destination<'a, NID> {
     pub(crate) lane: StreamKind,
     /// About how long a message and its answer take, if the peer has answered before.
     pub(crate) round_trip: Option<Duration>,
+    /// The header with this node's token, if it has one.
+    pub(crate) authorization: Option<HeaderValue>,
 }
 
 /// Opens a stream for `destination.lane` on a new connection. It sends a hello, and then `body`.
@@ -171,7 +184,7 @@ pub(crate) async fn open_stream<NID: NodeId>(
     body: FrameBody,
     options: &HttpOptions,
 ) -> Result<Link<NID>, OpenError> {
-    let Destination { name, node_id, address, lane, round_trip } = destination;
+    let Destination { name, node_id, address, lane, round_trip, authorization } = destination;
     if let Some(shown) = stream.shown() {
         shown
             .is_of_node("its", &node_id, &me.cluster_name)
@@ -180,7 +193,7 @@ pub(crate) async fn open_stream<NID: NodeId>(
     let hello =
         Hello { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to: node_id };
     let body = body.preceded_by(wire::to_versioned_frame(Kind::Hello, WIRE_VERSION, &hello));
-    let mut request = post(name, address, lane.path(), body)?;
+    let mut request = post(name, address, lane.path(), authorization, body)?;
     if lane == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
     }

@@ -33,13 +33,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::HeaderValue;
 use litemap::LiteMap;
 use openraft_adapters::{
     FormReply, FormRequest, FormationNetwork, GroupNetwork, GroupReply, GroupRequest, IdentityStore,
     JoinNetwork, JoinReply, JoinRequest, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig,
     codec,
 };
-use openraft_engine::{BasicNode, ClusterVersion, NodeId};
+use openraft_engine::{BasicNode, ClusterVersion, NodeId, Replica};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -47,14 +48,15 @@ use crate::addressing::Named;
 use crate::lock;
 use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Tls;
+use crate::tokens::TokenSet;
 use crate::traffic::Traffic;
 use crate::transfers::SnapshotTransfers;
-use crate::wire::{self, FIRST_GROUP, FORM_PATH, GROUP_PATH, JOIN_PATH};
+use crate::wire::{self, FIRST_GROUP, FORM_PATH, GROUP_PATH, JOIN_PATH, TOKEN_PATH};
 pub use connect::innermost;
 pub use dialer::Dialer;
 use outage::Outage;
 use peer::Peer;
-use plain::{Connections, PlainRequest};
+use plain::{Connections, PlainRequest, UNKNOWN_PATH};
 pub use resolver::{Dns, Resolver};
 use route::Route;
 
@@ -78,6 +80,7 @@ struct FactoryState<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     options: HttpOptions,
     dialer: Mutex<Dialer>,
+    tokens: Mutex<Option<TokenSet>>,
     address: AddressOf<C::Node>,
     /// The routes that are in use, by node and address.
     routes: Mutex<Routes<C>>,
@@ -101,6 +104,10 @@ impl<C: RaftTypeConfig> FactoryState<C> {
 
     fn dialer(&self) -> Dialer {
         lock(&self.dialer).clone()
+    }
+
+    fn authorization(&self) -> Option<HeaderValue> {
+        lock(&self.tokens).as_ref().map(TokenSet::authorization)
     }
 
     /// The route to `target` at `address`. There is one as long as any group uses it.
@@ -208,6 +215,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
             identity,
             options,
             dialer: Mutex::new(dialer),
+            tokens: Mutex::default(),
             address: Box::new(address),
             routes: Mutex::default(),
             outages: Outages::default(),
@@ -224,6 +232,13 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
         self.change_dialer(|dialer| dialer.with_tls(tls))
+    }
+
+    /// Sends the first of `tokens` with every request and stream, from the next one on.
+    #[must_use]
+    pub fn with_tokens(self, tokens: TokenSet) -> Self {
+        *lock(&self.shared.tokens) = Some(tokens);
+        self
     }
 
     /// Sets who finds the socket addresses of other nodes, from the next connection on. By default, this is the name service of
@@ -275,6 +290,26 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.shared.traffic.clone()
     }
 
+    /// Asks whether `target` sends the same token as this node. If it does, returns the replica that has answered. `None` if it
+    /// runs an earlier release, which sends no token.
+    ///
+    /// # Errors
+    /// If it does not answer, has no token, or sends another one.
+    pub async fn compare_token(
+        &self,
+        target: C::NodeId,
+        node: &C::Node,
+    ) -> Result<Option<Replica<C::NodeId>>, NetworkError> {
+        let address = (self.shared.address)(node);
+        match self
+            .ask((TOKEN_PATH, "compare the tokens of"), &describe(&target, &address), &address, &(), None)
+            .await
+        {
+            Err(NetworkError::Refused { reason, .. }) if reason == UNKNOWN_PATH => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
     /// Asks a node of this cluster about a group: `target`, or without it any node that has this address.
     async fn ask_in_cluster(
         &self,
@@ -301,7 +336,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         let (options, body) = (&self.shared.options, wire::to_payload(request));
         let max_answer = MAX_SMALL_FRAME_BYTES as usize;
         let connections = meant.is_some().then_some(&self.shared.connections);
-        let request = PlainRequest { path, target, address, body, max_answer, meant };
+        let authorization = self.shared.authorization();
+        let request = PlainRequest { path, target, address, body, max_answer, meant, authorization };
         let answer = request.send(self.shared.dialer(), options, options.form_timeout, connections).await?;
         codec::decode_value(&answer).map_err(|e| {
             let reason = format!("its answer to a request to {what} a cluster does not decode: {e}");

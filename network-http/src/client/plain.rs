@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use openraft_adapters::NetworkError;
@@ -29,6 +29,8 @@ pub(super) struct PlainRequest<'a> {
     pub(super) max_answer: usize,
     /// The node that must answer, if the body does not name it.
     pub(super) meant: Option<Named>,
+    /// The header with this node's token, if it has one.
+    pub(super) authorization: Option<HeaderValue>,
 }
 
 /// A connection on which no request waits.
@@ -56,7 +58,7 @@ impl Connections {
 }
 
 /// The error if a peer of an earlier release does not know the path of a request.
-const UNKNOWN_PATH: &str =
+pub(super) const UNKNOWN_PATH: &str =
     "it runs an earlier release, which does not know this request: run the newer release there";
 
 impl PlainRequest<'_> {
@@ -96,8 +98,8 @@ impl PlainRequest<'_> {
     }
 
     async fn exchange(self, sender: &mut http2::SendRequest<Full<Bytes>>) -> Result<Bytes, NetworkError> {
-        let Self { path, target, address, body, max_answer, meant } = self;
-        let mut request = connect::post(target, address, path, Full::new(Bytes::from(body)))?;
+        let Self { path, target, address, body, max_answer, meant, authorization } = self;
+        let mut request = connect::post(target, address, path, authorization, Full::new(Bytes::from(body)))?;
         request.headers_mut().insert(VERSION_HEADER, WIRE_VERSION.into());
         if let Some(meant) = &meant {
             meant.write(request.headers_mut());

@@ -144,7 +144,9 @@ impl<C: RaftTypeConfig> Route<C> {
         let stream = self.shared.dialer().for_http2().dial(address).await;
         let stream = stream.map_err(|reason| NetworkError::unreachable_because(name, reason))?;
         let round_trip = self.outage.round_trip();
-        let destination = Destination { name, node_id: self.node_id, address, lane, round_trip };
+        let authorization = self.shared.authorization();
+        let destination =
+            Destination { name, node_id: self.node_id, address, lane, round_trip, authorization };
         let begun = Instant::now();
         let link =
             connect::open_stream(destination, stream, self.shared.identity.identity(), body, options).await?;
@@ -180,6 +182,7 @@ impl<C: RaftTypeConfig> Route<C> {
             body: wire::to_payload(&RepairRequest { hello, group, wanted }),
             max_answer: self.options().max_append_bytes as usize,
             meant: None,
+            authorization: self.shared.authorization(),
         };
         let answer = request.send(self.shared.dialer(), self.options(), within, None).await?;
         let answer = decode(&answer).map_err(|error| {

@@ -33,7 +33,7 @@ use tower_service::Service;
 use super::one_task::OneTask;
 use super::places::ConnectionPlace;
 use super::requests::Requests;
-use super::{Node, Phase, peer_stream, reached};
+use super::{Node, Phase, guard, peer_stream, reached};
 use crate::addressing::Named;
 use crate::body::FrameBody;
 use crate::frame::Kind;
@@ -44,7 +44,7 @@ use crate::repair::{self, Answer, RepairRequest, Wanted};
 use crate::tls::{Connection, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
 use crate::wire::{
     self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, KNOWN_VERSION_HEADER, REPAIR_PATH, RESUME_HEADER,
-    StreamKind, VERSION_HEADER, WIRE_VERSION,
+    StreamKind, TOKEN_PATH, VERSION_HEADER, WIRE_VERSION,
 };
 
 /// The error of a node that requires TLS, for connections in plain text. It needs no escaping in JSON.
@@ -329,6 +329,10 @@ async fn serve_peer<C: RaftTypeConfig>(
         Err((StatusCode::METHOD_NOT_ALLOWED, "only nodes use this path, by POST\n".to_owned()))
     } else if let Some(words) = other_version(&request) {
         Err((StatusCode::BAD_REQUEST, words))
+    } else if let Err(reason) = node.raft.guard().judge(request.uri().path(), request.headers()) {
+        guard::refuse(request, &node, &origin, reason).await
+    } else if request.uri().path() == TOKEN_PATH {
+        guard::compare(request.headers(), &node)
     } else if let Some(lane) = StreamKind::from_path(request.uri().path()) {
         Ok(peer_stream::open(lane, request, node, origin))
     } else if request.uri().path() == FORM_PATH {
@@ -481,7 +485,7 @@ async fn turn_away<C: RaftTypeConfig>(
 /// clients of `openraft-node`: nothing was done.
 fn requires_tls(path: &str) -> http::Result<Response<FrameBody>> {
     let body = match path {
-        FORM_PATH | JOIN_PATH | GROUP_PATH | REPAIR_PATH => ONLY_TLS.to_owned(),
+        FORM_PATH | JOIN_PATH | GROUP_PATH | REPAIR_PATH | TOKEN_PATH => ONLY_TLS.to_owned(),
         _ => format!("{{\"code\":\"not_ready\",\"message\":\"{ONLY_TLS}\"}}"),
     };
     let response = Response::builder().status(StatusCode::FORBIDDEN).header(VERSION_HEADER, WIRE_VERSION);

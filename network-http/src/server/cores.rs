@@ -7,7 +7,9 @@ use litemap::LiteMap;
 use openraft_adapters::{GroupServer, MailboxMap, RaftServer, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
 
+use super::guard::Guard;
 use super::intake::Intake;
+use crate::TokenSet;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::FIRST_GROUP;
 
@@ -27,6 +29,8 @@ struct Cores<C: RaftTypeConfig> {
     snapshots: Intake<C>,
     /// Answers requests about groups, if this node can have several.
     groups: OnceLock<Arc<dyn GroupServer<C>>>,
+    /// Keeps peers without the token away from the cores.
+    guard: Guard,
 }
 
 impl<C: RaftTypeConfig> RaftSlot<C> {
@@ -43,6 +47,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
             others: RwLock::default(),
             snapshots,
             groups: OnceLock::new(),
+            guard: Guard::default(),
         }))
     }
 
@@ -85,6 +90,22 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
             return self.get().cloned();
         }
         self.0.others.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+    }
+
+    /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten seconds, and forms no
+    /// cluster with a node of this release that lacks the token. If there are some already, changes nothing and returns `false`.
+    pub fn set_tokens(&self, tokens: TokenSet) -> bool {
+        self.0.guard.tokens.set(tokens).is_ok()
+    }
+
+    /// Sets whether every request under `/raft/` must have a token with the role [node](crate::Role::Node). While it must, open
+    /// streams without one are closed. At first it need not.
+    pub fn demand_token(&self, demanded: bool) {
+        self.0.guard.demand(demanded);
+    }
+
+    pub(super) fn guard(&self) -> &Guard {
+        &self.0.guard
     }
 
     /// Answers requests about groups, if this node can have several.

@@ -5,6 +5,7 @@
 //! - `requests`: in which task each request runs. `one_task`: runs requests in the task of their connection.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `cores`: the core of each group.
+//! - `guard`: which requests of peers must have the token.
 //! - `peer_stream`: one stream of a peer, from the handshake to its end. After the handshake, `append`, `control` or
 //!   `snapshot` serves it.
 //! - `intake`: which snapshots are received, and what is kept of one whose connection broke.
@@ -13,6 +14,7 @@ mod append;
 mod connection;
 mod control;
 mod cores;
+mod guard;
 mod in_order;
 mod intake;
 mod one_task;
@@ -160,6 +162,8 @@ pub async fn serve_with_tls<C, S, B>(
     let slot = raft.clone();
     let drain_timeout = limits.drain_timeout;
     let _keeps_loaded = tls.clone().map(|tls| OwnedTask::spawn(tls.keep_loaded()));
+    let _keeps_tokens =
+        raft.guard().tokens.get().map(|tokens| OwnedTask::spawn(tokens.clone().keep_loaded()));
     let node = Arc::new(Node {
         identity,
         raft,

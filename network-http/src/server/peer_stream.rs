@@ -124,9 +124,14 @@ pub(super) fn open<C: RaftTypeConfig>(
     let (outbound, response) = FrameBody::bounded(QUEUED_ANSWERS);
     crate::spawn(async move {
         let cut = reached(node.phase.clone(), Phase::Cut);
+        let headers = request.headers().clone();
         tokio::select! {
             biased;
             () = cut => {}
+            reason = node.raft.guard().until_refused(lane, &headers) => {
+                // After a change of the token this is usual: the peer connects again, with the new one.
+                tracing::info!(remote = %origin.remote, ?lane, reason, "a peer's stream is closed for its token");
+            }
             () = serve(lane, request, outbound, &node, &origin) => {}
         }
     });

@@ -1,0 +1,196 @@
+//! The token between nodes: which requests must have it, and what those that lack it are told.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::future::{self, FutureExt};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use openraft_adapters::{JoinReply, RaftTypeConfig};
+use openraft_engine::ClusterVersion;
+use tokio::sync::Notify;
+
+use super::Node;
+use super::connection::Origin;
+use crate::body::FrameBody;
+use crate::frame::Kind;
+use crate::options::MAX_SMALL_FRAME_BYTES;
+use crate::wire::{self, FORM_PATH, HelloReply, JOIN_PATH, StreamKind, WIRE_VERSION};
+use crate::{Role, TokenSet};
+
+/// The body of an answer, or the status and the text of an error.
+type Answer = Result<FrameBody, (StatusCode, String)>;
+
+const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
+
+/// The tokens of a node, and whether it demands one from its peers.
+#[derive(Default)]
+pub(super) struct Guard {
+    pub(super) tokens: OnceLock<TokenSet>,
+    demanded: AtomicBool,
+    now_demanded: Notify,
+}
+
+impl Guard {
+    pub(super) fn demand(&self, demanded: bool) {
+        self.demanded.store(demanded, Ordering::SeqCst);
+        if demanded {
+            self.now_demanded.notify_waiters();
+        }
+    }
+
+    /// Decides whether a request to `path` is served.
+    ///
+    /// # Errors
+    /// The reason for the node that asks, if it is not.
+    pub(super) fn judge(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
+        let known = wire::known_version(headers);
+        // A new cluster requires the token from its beginning, unless a node of an earlier release takes part.
+        let forms_with_it =
+            path == FORM_PATH && self.tokens.get().is_some() && known >= ClusterVersion::TOKEN;
+        if !forms_with_it && !self.demanded.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        let tokens = self.tokens.get().ok_or(HAS_NONE)?;
+        match tokens.holder(headers).map(|holder| holder.role()) {
+            Some(Role::Node) => Ok(()),
+            Some(role) => {
+                Err(format!("your token has the role {role} there, and a node needs the role node"))
+            }
+            None if headers.contains_key(AUTHORIZATION) => {
+                Err("it does not accept your token: give all nodes the same".to_owned())
+            }
+            None if known < ClusterVersion::TOKEN => {
+                Err(wire::outdated("your", known, ClusterVersion::TOKEN))
+            }
+            None => Err(
+                "it requires a token, and you have none: start with the token of the cluster (--token-file)"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    /// Waits until a stream that was opened with these headers would be refused, and returns the reason.
+    pub(super) async fn until_refused(&self, lane: StreamKind, headers: &HeaderMap) -> String {
+        loop {
+            // Both are taken before the check, so that no change is missed.
+            let demanded = self.now_demanded.notified();
+            let changed = match self.tokens.get() {
+                Some(tokens) => tokens.changed().left_future(),
+                None => future::pending().right_future(),
+            };
+            if let Err(reason) = self.judge(lane.path(), headers) {
+                return reason;
+            }
+            tokio::select! {
+                biased;
+                () = demanded => {}
+                () = changed => {}
+            }
+        }
+    }
+}
+
+/// Refuses a request, in the form that nodes of all releases expect on its path.
+pub(super) async fn refuse<C: RaftTypeConfig>(
+    request: Request<Incoming>,
+    node: &Node<C>,
+    origin: &Origin,
+    reason: String,
+) -> Answer {
+    node.refusals.log(&origin.remote.ip().to_string(), &reason);
+    if StreamKind::from_path(request.uri().path()).is_some() {
+        let refused = HelloReply::<C::NodeId>::Refused { reason, lasting: true };
+        return Ok(FrameBody::fixed(wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused)));
+    }
+    let joins = request.uri().path() == JOIN_PATH;
+    // If a part of the request stayed unread, the peer might not get the answer.
+    let rest = Limited::new(request.into_body(), MAX_SMALL_FRAME_BYTES as usize).collect();
+    let _ = tokio::time::timeout(node.limits.handshake_timeout, rest).await;
+    if joins {
+        // After an error, the node would go on asking.
+        return Ok(FrameBody::fixed(Bytes::from(wire::to_payload(&JoinReply::<C::Node>::Refused {
+            reason,
+        }))));
+    }
+    Err((StatusCode::FORBIDDEN, reason))
+}
+
+/// Answers a node that asks whether this one sends the same token as it does. If so, the answer is this node's replica.
+pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &Node<C>) -> Answer {
+    let refused = |reason: &str| Err((StatusCode::FORBIDDEN, reason.to_owned()));
+    match node.raft.guard().tokens.get() {
+        _ if node.raft.version().is_none() => refused("it is starting"),
+        None => refused(HAS_NONE),
+        Some(tokens) if !tokens.own_is_in(headers) => {
+            refused("it sends another token: the first line of the file must be the same on all nodes")
+        }
+        Some(_) => Ok(FrameBody::fixed(Bytes::from(wire::to_payload(&node.identity.identity().replica)))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{GROUP_PATH, KNOWN_VERSION_HEADER};
+
+    const NODE: &str = "the-token-of-all-the-nodes";
+    const OPERATOR: &str = "the-token-of-an-operator";
+
+    fn guard(file: &std::path::Path) -> Guard {
+        std::fs::write(file, format!("{NODE}\n{OPERATOR} operator")).unwrap();
+        Guard { tokens: TokenSet::open(file).unwrap().into(), ..Guard::default() }
+    }
+
+    fn headers(known: ClusterVersion, token: Option<&str>) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(KNOWN_VERSION_HEADER, known.0.into());
+        headers.extend(token.map(|token| (AUTHORIZATION, format!("Bearer {token}").parse().unwrap())));
+        headers
+    }
+
+    #[test]
+    fn only_the_token_of_a_node_passes_where_one_is_demanded_or_a_cluster_forms() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let guard = guard(file.path());
+        let (old, new) = (ClusterVersion::SESSIONS, ClusterVersion::TOKEN);
+        for (demanded, path, known, token, words) in [
+            (false, GROUP_PATH, new, None, None),
+            (false, JOIN_PATH, new, Some("a-token-of-another-cluster"), None),
+            (false, FORM_PATH, old, None, None),
+            (false, FORM_PATH, new, None, Some("you have none")),
+            (true, GROUP_PATH, new, Some(NODE), None),
+            (true, GROUP_PATH, new, None, Some("you have none")),
+            (true, FORM_PATH, old, None, Some("run the newer release")),
+            (true, GROUP_PATH, new, Some(OPERATOR), Some("the role operator")),
+            (true, GROUP_PATH, new, Some("a-token-of-another-cluster"), Some("does not accept your token")),
+        ] {
+            guard.demand(demanded);
+            match (guard.judge(path, &headers(known, token)), words) {
+                (Ok(()), None) => {}
+                (Err(reason), Some(words)) if reason.contains(words) => {}
+                (verdict, _) => panic!("{demanded} {path} {known} {token:?} gives {verdict:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn an_open_stream_ends_when_a_token_is_demanded_that_it_lacks_or_when_its_own_is_dropped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let guard = guard(file.path());
+        let [without, with] = [None, Some(NODE)].map(|token| headers(ClusterVersion::TOKEN, token));
+        let [mut without, mut with] =
+            [&without, &with].map(|headers| guard.until_refused(StreamKind::Append, headers).boxed());
+        let mut ended = || [&mut without, &mut with].map(|stream| stream.now_or_never().is_some());
+        assert_eq!(ended(), [false, false]);
+        guard.demand(true);
+        assert_eq!(ended(), [true, false]);
+
+        std::fs::write(&file, "the-next-token-of-the-nodes").unwrap();
+        guard.tokens.get().unwrap().reload();
+        assert!(with.now_or_never().is_some());
+    }
+}
