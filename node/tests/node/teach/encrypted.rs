@@ -4,7 +4,7 @@ use std::path::Path;
 
 use openraft_node::{Consistency, Node, Tls, TlsFiles, TlsMode, Token};
 
-use super::nodes::{Builder, Words, addresses, end, lead, node, refusal, soon, why_not_written};
+use super::nodes::{Builder, Words, addresses, cluster, end, lead, node, refusal, soon, why_not_written};
 use super::table::explained;
 use crate::certificates::{Ca, Files};
 
@@ -153,9 +153,12 @@ async fn the_certificate_of_another_node_is_refused_where_nodes_are_bound_to_the
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_passes_writes_on_with_its_token_and_says_if_the_leader_has_another() {
-    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
+    let dir = tempfile::tempdir().unwrap();
+    // With different tokens, no cluster would form.
+    let (list, nodes) = cluster::<Words>(dir.path(), 2).await;
+    end(nodes).await;
     let start = async |id: u64, token: &str| {
-        let file = dir.path().join("token");
+        let file = dir.path().join(format!("token-{id}"));
         std::fs::write(&file, token).unwrap();
         let builder = node::<Words>(dir.path(), id).cluster(list.clone()).token(Token::open(file).unwrap());
         builder.start().await.unwrap()
