@@ -21,6 +21,8 @@ pub const MEMBERS_PATH: &str = "/node/v1/members/";
 pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
 /// Raises the version of the cluster.
 pub const RAISE_VERSION_PATH: &str = "/node/v1/raise-version";
+/// `POST` makes the nodes demand the token from each other, and `DELETE` takes that back.
+pub const REQUIRE_TOKEN_PATH: &str = "/node/v1/require-token";
 /// Builds a snapshot.
 pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
 /// The state as a backup.

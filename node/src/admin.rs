@@ -191,6 +191,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             .route("/members/{id}/replace", post(replace::<C>))
             .route("/transfer-leader", post(transfer::<C>))
             .route("/raise-version", post(raise_version::<C>))
+            .route("/require-token", post(require_token::<C>).delete(require_token::<C>))
             .route("/snapshot", post(snapshot::<C>))
             .route("/backup", get(backup::<C>))
             .route("/health", get(health))
@@ -222,7 +223,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version and snapshot",
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version and snapshot, POST and DELETE require-token",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()
@@ -513,6 +514,32 @@ async fn raise_version<C: NodeTypeConfig>(
     let node = held.node()?;
     match node.raise_version(to).await {
         Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+    }
+}
+
+/// The answer to `POST` and `DELETE require-token`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TokenAnswer {
+    /// Whether the nodes demand the token from each other.
+    pub required: bool,
+}
+
+async fn require_token<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    method: Method,
+    uri: Uri,
+) -> Result<Json<TokenAnswer>, AdminError> {
+    if uri.query().is_some() {
+        return Err(AdminError::new(
+            AdminErrorCode::BadQuery,
+            "there is no query: DELETE takes it back".to_owned(),
+        ));
+    }
+    let (node, required) = (held.node()?, method == Method::POST);
+    match node.set_token_required(required).await {
+        Ok(()) => Ok(Json(TokenAnswer { required })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
     }
 }

@@ -12,6 +12,7 @@ use openraft_core::join::{JoinError, Joining};
 use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
 use openraft_multi::{MultiRaft, Standing};
+use openraft_network_http::HttpNetwork;
 use tokio::sync::watch;
 
 use crate::NodeTypeConfig;
@@ -53,6 +54,8 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) versions: Arc<Versions<C>>,
     /// Whether the nodes use the library's network, so that `forwarder` can ask them for their versions.
     pub(crate) over_http: bool,
+    /// The network that sends this node's token to its peers, if there is one.
+    pub(crate) token_network: Option<HttpNetwork<C>>,
 }
 
 /// What a node that arrives waits for, in words for an operator.
@@ -310,6 +313,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         let network = AskVersions {
             network: self.network.clone(),
             forwarder: self.over_http.then(|| self.forwarder.clone()),
+            token_network: self.token_network.clone(),
             versions: self.versions.clone(),
             store_id: replica.store_id,
             cluster_id: formation::cluster_id(&cluster_name, self.formation.list()),

@@ -96,6 +96,8 @@ pub struct Backup {
     pub last_log_id: LogId<u64>,
     /// The length of the application's snapshot in it.
     pub bytes: u64,
+    /// Whether its cluster required the token. Then the restored node starts only with one, which may be a new one.
+    pub requires_token: bool,
     version: ClusterVersion,
 }
 
@@ -114,8 +116,15 @@ impl Backup {
         let found = File::open(&file)
             .and_then(|opened| format::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
-            Ok(Ok(format::Head { cluster, cluster_version, last_log_id, bytes })) => {
-                Ok(Self { file, cluster, last_log_id, bytes, version: ClusterVersion(cluster_version) })
+            Ok(Ok(format::Head { cluster, cluster_version, requires_token, last_log_id, bytes })) => {
+                Ok(Self {
+                    file,
+                    cluster,
+                    last_log_id,
+                    bytes,
+                    requires_token,
+                    version: ClusterVersion(cluster_version),
+                })
             }
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),

@@ -225,8 +225,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     }
 
     /// Answers only clients and operators that send this token, for networks without certificates. All nodes need the same:
-    /// they send it with what they pass on to the leader. It does not protect Raft's own messages: without [`tls`](Self::tls),
-    /// whoever reaches the port can still take part as a node.
+    /// they send it to each other too, and demand it while the cluster [requires it](RaftNode::set_token_required). A cluster that
+    /// forms with a token does. The node reads the token's file again every ten seconds.
     pub fn token(mut self, token: Token) -> Self {
         self.settings.token = Some(token);
         self

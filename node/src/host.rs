@@ -16,6 +16,7 @@ use crate::forward::Forwarder;
 use crate::metrics::Counters;
 use crate::rejoining::Rejoining;
 use crate::status::DiskCounters;
+use crate::token_required::{Requirement, TokenNetwork};
 use crate::versions::Versions;
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](crate::replica::Replica) of the group 0 does.
@@ -47,6 +48,8 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     pub(crate) versions: Arc<Versions<C>>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
+    /// Whether the cluster requires the token.
+    pub(crate) token: Arc<Requirement<C>>,
     pub(crate) phase: watch::Sender<Phase>,
     /// `None` after [`close`](Self::close).
     pub(crate) open: Mutex<Option<Open<C>>>,
@@ -73,6 +76,7 @@ pub(crate) struct Open<C: NodeTypeConfig> {
     pub(crate) _leaders: LeadershipGuard<C>,
     /// `None` if the node can have only its own group.
     pub(crate) groups: Option<MultiRaft<C>>,
+    pub(crate) token_network: TokenNetwork<C>,
     pub(crate) server: Option<ServerTask>,
 }
 
@@ -125,6 +129,12 @@ impl<C: NodeTypeConfig> Host<C> {
 
     /// Why the node has stopped, if a core gives `fatal` as the reason.
     pub(crate) fn why_stopped(&self, fatal: Fatal) -> Fatal {
-        if self.rejoining.has_stopped_the_node() { Fatal::Replaced } else { fatal }
+        self.own_cause().unwrap_or(fatal)
+    }
+
+    /// Why the node has stopped itself, if it has.
+    pub(crate) fn own_cause(&self) -> Option<Fatal> {
+        let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
+        replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft_adapters::{ClientSession, Env, SessionError};
 use openraft_client::api::Effect;
 use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
@@ -12,9 +13,9 @@ use openraft_engine::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::NodeTypeConfig;
 use crate::census::named;
 use crate::host::Host;
+use crate::{NodeTypeConfig, token_required};
 
 /// The largest encoded size of an order without the proposal in it: its kind and its client session.
 pub(crate) const ORDER_OVERHEAD_BYTES: usize = 64;
@@ -45,6 +46,8 @@ pub(crate) enum Order<D> {
     /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states. Answered with [`Changed`].
     /// Releases 0.1.0 and 0.2.0 refuse it.
     ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
+    /// Sets whether nodes demand the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
+    SetTokenRequired(bool),
 }
 
 /// The answer to [`Order::ChangeIf`].
@@ -93,7 +96,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    fn done(answer: &impl Serialize) -> Self {
+    pub(crate) fn done(answer: &impl Serialize) -> Self {
         match postcard::to_stdvec(answer) {
             Ok(answer) => Self::Done(answer),
             Err(error) => Self::Unknown(format!("it took effect, but the reply does not encode: {error}")),
@@ -165,6 +168,10 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
         Order::ForceChange(wanted) => change(raft, env, wanted, true, None, within).await,
         Order::ChangeIf { change: wanted, force, membership } => {
             change(raft, env, wanted, force, Some(membership), within).await
+        }
+        // In a box, so that the future of every write does not grow by this one.
+        Order::SetTokenRequired(required) => {
+            token_required::carry_out(raft, host, required, within).boxed().await
         }
         Order::Transfer(to) => transfer(raft, to).await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
@@ -240,7 +247,7 @@ async fn change<C: NodeTypeConfig>(
 }
 
 /// The log id of the new membership, or the outcome if the change has failed.
-fn changed<C: NodeTypeConfig, E>(
+pub(crate) fn changed<C: NodeTypeConfig, E>(
     result: Result<Result<LogId<u64>, ChangeMembershipError<C>>, E>,
     within: Duration,
 ) -> Result<LogId<u64>, Outcome> {

@@ -50,7 +50,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         };
         let (ended, ()) = tokio::join!(self.raft().shutdown(), groups);
         host.close();
-        if host.rejoining.has_stopped_the_node() { Err(Fatal::Replaced) } else { ended }
+        host.own_cause().map_or(ended, Err)
     }
 
     /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose, such as a long poll or a stream of

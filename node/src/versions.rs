@@ -4,6 +4,8 @@
 //! leader raises it. While the cluster forms, each node asks the others which version they know, and records the answer before it
 //! takes part in Raft. So every leader can raise the version, also if the first one has died and cannot be asked any more. A
 //! cluster without such a record is raised only by an operator.
+//!
+//! If the nodes have a token, the entry that raises the version also requires the token.
 
 mod forming;
 mod record;
@@ -30,7 +32,7 @@ const SESSION_WAITS: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plan {
     /// All nodes that formed it know this version. Any leader raises it.
-    Agreed(ClusterVersion),
+    Agreed { version: ClusterVersion, requires_token: bool },
     /// It is not known what they know. The first leader raises it to the newest version, if all show that they know it.
     Ask,
 }
@@ -57,7 +59,10 @@ impl<C: NodeTypeConfig> Versions<C> {
             env,
             metrics: raft.metrics(),
             dir,
-            plan: watch::Sender::new(record.map(|record| Plan::Agreed(record.version()))),
+            plan: watch::Sender::new(record.map(|record| Plan::Agreed {
+                version: record.version(),
+                requires_token: record.requires_token,
+            })),
             lacks_an_answer: AtomicBool::new(false),
             committed: AtomicU16::new(ClusterVersion::FIRST.0),
         }
@@ -67,10 +72,22 @@ impl<C: NodeTypeConfig> Versions<C> {
     pub(crate) fn for_groups(&self) -> ClusterVersion {
         // Read the plan first: it ends after the version was committed.
         let agreed = match *self.plan.borrow() {
-            Some(Plan::Agreed(version)) => version,
+            Some(Plan::Agreed { version, .. }) => version,
             _ => ClusterVersion::FIRST,
         };
         agreed.max(self.committed(&self.metrics.borrow()))
+    }
+
+    /// Whether the cluster has formed with a token, and the entry that requires it may not be committed yet.
+    pub(crate) fn plans_to_require_token(&self) -> bool {
+        matches!(*self.plan.borrow(), Some(Plan::Agreed { requires_token: true, .. }))
+    }
+
+    /// Completes at the first change of the plan after this call.
+    pub(crate) fn plan_changed(&self) -> impl Future<Output = ()> + Send + '_ {
+        let mut plans = self.plan.subscribe();
+        // This value has the sender.
+        async move { plans.changed().await.unwrap_or_default() }
     }
 
     /// The version of the cluster, as far as it is committed. It never falls, also not while another membership is uncommitted.
@@ -95,7 +112,7 @@ impl<C: NodeTypeConfig> Versions<C> {
     /// Returns when the version is raised, or will not be. `None` if the node has ended before.
     async fn follow(&self, plan: Plan, raft: &Raft<C>) -> Option<()> {
         let to = match plan {
-            Plan::Agreed(version) => version,
+            Plan::Agreed { version, .. } => version,
             Plan::Ask => ClusterVersion::NEWEST,
         };
         let is_over = |m: &RaftMetrics<C>| {
@@ -108,12 +125,13 @@ impl<C: NodeTypeConfig> Versions<C> {
                 return Some(());
             }
             let raised = match plan {
-                Plan::Agreed(_) => raft.raise_agreed_version(to, false).await,
+                Plan::Agreed { requires_token, .. } => raft.raise_agreed_version(to, requires_token).await,
                 Plan::Ask => raft.raise_version(Some(to)).await,
             };
             match Attempt::of(raised) {
                 Attempt::Raised => {
-                    self.committed.fetch_max(to.0, Ordering::Relaxed);
+                    // The plan must not end before the core has published the entry: the token would not be demanded in between.
+                    metrics.wait_for(|m| self.committed(m) >= to).await.ok()?;
                     return Some(());
                 }
                 Attempt::Impossible => return Some(()),

@@ -62,7 +62,7 @@ pub(crate) enum Command {
     /// without --cluster. It gets the data and becomes a voter. To restart a node, use the same command again.
     ///
     /// Without --tls-cert and --token-file, everybody who reaches the node can read and change all data and the members, and take
-    /// part as a node. With --token-file alone, they can still take part as a node, and so read all data. So use --tls-cert,
+    /// part as a node. With --token-file alone, whoever can read the network can read the token. So use --tls-cert,
     /// unless you trust everybody in the network.
     ///
     /// Ctrl-C, SIGTERM and the end of its terminal stop the node in order. With nohup, it runs on when the terminal ends.

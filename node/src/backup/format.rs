@@ -28,6 +28,8 @@ const MAX_HEAD_BYTES: u64 = 16 << 10;
 pub(super) struct Head {
     pub(super) cluster: String,
     pub(super) cluster_version: u16,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) requires_token: bool,
     pub(super) last_log_id: LogId<u64>,
     pub(super) bytes: u64,
 }
@@ -145,6 +147,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         let head = Head {
             cluster: cluster.to_owned(),
             cluster_version: ClusterVersion::NEWEST.0,
+            requires_token: content.is_empty(),
             last_log_id: LogId::new(4, 3, u64::MAX),
             bytes: content.len() as u64,
         };

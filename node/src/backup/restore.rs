@@ -62,7 +62,9 @@ impl Backup {
         let store = blocking(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
         let replica = store.identity().replica;
         let member = [(replica.node_id, replica.store_id, node.clone())];
-        let membership = Membership::new_initial(member).with_version(self.version);
+        let membership = Membership::new_initial(member)
+            .with_version(self.version)
+            .with_token_required(self.requires_token);
         let meta = SnapshotMetaOf::<AnyTypes> {
             last_log_id: Some(self.last_log_id),
             membership: StoredMembership::new(self.last_log_id, membership),

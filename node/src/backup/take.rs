@@ -47,6 +47,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             cluster: self.host().cluster_name.clone(),
             // The content has the form of this version.
             cluster_version: snapshot.meta.membership.membership.version().0,
+            requires_token: snapshot.meta.membership.membership.requires_token(),
             last_log_id,
             bytes: snapshot.source.len(),
         };

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use openraft_adapters::{IdentityStore, RaftNetworkFactory};
 use openraft_engine::BasicNode;
-use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers};
+use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet};
 
 use super::Settings;
 use crate::NodeTypeConfig;
 use crate::parts::NodeNetwork;
+use crate::token_required::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {
     /// Carries the messages of the group 0, and those to form and to join a cluster.
@@ -34,6 +35,9 @@ impl<C: NodeTypeConfig> Settings<C> {
     ) -> Network<C> {
         let transfers = SnapshotTransfers::new(self.snapshots.clone());
         let (dialer, slot) = (self.http(identity).dialer(), RaftSlot::with_transfers(transfers.clone()));
+        if let Some(token) = &self.token {
+            slot.set_tokens(TokenSet::clone(token));
+        }
         if let Some(own) = &self.network {
             return Network { peers: own.clone(), http: None, strict: own.clone(), dialer, transfers, slot };
         }
@@ -44,10 +48,21 @@ impl<C: NodeTypeConfig> Settings<C> {
         Network { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
     }
 
+    /// The part of `network` that sends the token.
+    pub(super) fn token_network(&self, network: &Network<C>) -> TokenNetwork<C> {
+        self.token
+            .as_ref()
+            .ok_or("it has no token: start it with the token of the cluster (--token-file)")?;
+        network.http.clone().ok_or("it has a network of its application, which does not send the token")
+    }
+
     fn http(&self, identity: &Arc<dyn IdentityStore<C>>) -> HttpNetwork<C> {
         let mut network = HttpNetwork::new(identity.clone(), self.options.clone());
         if let Some(tls) = &self.tls {
             network = network.with_tls(tls.clone());
+        }
+        if let Some(token) = &self.token {
+            network = network.with_tokens(TokenSet::clone(token));
         }
         if let Some(resolver) = &self.resolver {
             network = network.with_resolver(resolver.clone());

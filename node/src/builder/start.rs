@@ -10,7 +10,7 @@ use futures::FutureExt;
 use openraft_adapters::{Env, IdentityStore, RaftLogStorage, RaftStateMachine, TaskHandle, panic_text};
 use openraft_core::formation::Formation;
 use openraft_core::join::{Admission, Joining};
-use openraft_core::{Raft, RaftParts};
+use openraft_core::{Fatal, Raft, RaftParts};
 use openraft_engine::BasicNode;
 use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
 use openraft_network_http::{Dns, HttpNetwork, Resolver, ServerParts, Tls, TlsMode};
@@ -30,8 +30,9 @@ use crate::rejoining::{Note, Rejoining};
 use crate::replica::{OwnGroup, Replica, WhichGroup};
 use crate::served::Served;
 use crate::status::DiskCounters;
+use crate::token_required::{self, Requirement};
 use crate::versions::Versions;
-use crate::{NodeStatus, NodeTypeConfig, RaftNode, StartError, check};
+use crate::{NodeStatus, NodeTypeConfig, RaftNode, Role, StartError, check};
 
 /// Where a node is.
 struct Addresses {
@@ -74,6 +75,14 @@ impl<C: NodeTypeConfig> Settings<C> {
     ) -> Result<RaftNode<C>, StartError> {
         check::runtime()?;
         self.config.validate()?;
+        if let Some(role) =
+            self.token.as_ref().map(|token| token.own_role()).filter(|role| *role != Role::Node)
+        {
+            return Err(StartError::Incomplete(format!(
+                "a node sends the first token of its file to its peers, and this one has the role {role}: write the token of \
+                 the nodes into the first line"
+            )));
+        }
         let (listener, addresses) = self.bind(id).await?;
         let OfParts { identity, log, state_machine, groups, disk, dir } = open(machine).await?;
         let note = read_note(dir.as_deref())?;
@@ -95,10 +104,16 @@ impl<C: NodeTypeConfig> Settings<C> {
         let (listener, raft) = starting.start_core(listener, log, state_machine).await?;
         let versions =
             Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
+        let token = Requirement::new(&raft, versions.clone());
+        if starting.settings.token.is_none() && token.is_stated(&raft, &raft.metrics().borrow()) {
+            // It may have ended already.
+            let _ = raft.shutdown().await;
+            return Err(StartError::Node { id, reason: Fatal::NoToken.to_string() });
+        }
         let groups = starting.start_groups(groups, &raft, versions.clone()).await?;
         let arriving = starting.arrive(&raft, groups.clone(), note, versions);
         let (formation, join) = (arriving.formation.clone(), starting.admission(&raft));
-        let node = starting.node(raft, groups, arriving, join.clone(), disk);
+        let node = starting.node(raft, groups, arriving, join.clone(), disk, token);
         // On a network of the program's own, an address need not be one that this node can dial.
         if starting.network.http.is_some() {
             node.start_dialling();
@@ -249,6 +264,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             rejoining: self.rejoining.clone(),
             versions: versions.clone(),
             over_http: self.network.http.is_some(),
+            token_network: self.settings.token_network(&self.network).ok(),
         };
         let (report, standing) = watch::channel(with.standing());
         let arriving = or_end(raft.clone(), "forming or joining the cluster", with.arrive(arrival, report));
@@ -273,6 +289,7 @@ impl<C: NodeTypeConfig> Starting<C> {
         arriving: Arriving<C>,
         join: Arc<Admission<C>>,
         disk: DiskCounters,
+        token: Arc<Requirement<C>>,
     ) -> RaftNode<C> {
         let (counters, http) = (Counters::new(), self.network.http.as_ref());
         let open = Open {
@@ -282,6 +299,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             arriving: arriving.task,
             _leaders: counters.watch_leaders(&raft),
             groups,
+            token_network: self.settings.token_network(&self.network),
             server: None,
         };
         let host = Arc::new(Host {
@@ -302,6 +320,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             versions: arriving.versions,
             rejoining: self.rejoining.clone(),
             removing: tokio::sync::Mutex::new(()),
+            token,
             phase: watch::Sender::new(Phase::Running),
             open: Mutex::new(Some(open)),
         });
@@ -328,6 +347,10 @@ impl<C: NodeTypeConfig> Starting<C> {
         #[cfg(not(feature = "routes"))]
         let rest = crate::served::Bare::new(node);
         network.slot.set(Arc::new(node.raft().clone()));
+        match settings.token {
+            Some(_) => env.spawn("token", token_required::demand_when_required(node, network.slot.clone())),
+            None => env.spawn("token", token_required::stop_when_required(node)),
+        };
         let open_to = open_to(settings.tls.as_ref(), settings.token.is_some());
         let parts = ServerParts {
             identity,
@@ -376,8 +399,9 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
             "only holders of a certificate of the CA and the token can use this node"
         }
         (_, true) => {
-            "only holders of the token can read and change the data and the members; but plain text is accepted: whoever reaches \
-             this address can take part as a node, and whoever can read the network can read the token"
+            "only holders of the token can read and change the data and the members; but plain text is accepted: whoever can read \
+             the network can read the token. Unless the cluster requires the token (`raftctl require-token`), whoever reaches this \
+             address can take part as a node"
         }
         (None, false) => {
             "there is no TLS and no token: whoever reaches this address can read and change the data and the members, and \

@@ -1,4 +1,4 @@
-//! Finds out, while a cluster forms, which version all its nodes know.
+//! Finds out, while a cluster forms, which version all its nodes know, and that they have the same token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use openraft_adapters::{FormReply, FormRequest, FormationNetwork, NetworkError};
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
+use openraft_network_http::HttpNetwork;
 
 use super::{Plan, Record, Versions};
 use crate::forward::Forwarder;
@@ -18,6 +19,8 @@ pub(crate) struct AskVersions<C: NodeTypeConfig> {
     pub(crate) network: Arc<dyn NodeNetwork<C>>,
     /// `None` with a network of the application. Only that network can say what it carries: see `RaftNetwork::known_version`.
     pub(crate) forwarder: Option<Forwarder>,
+    /// If this node sends a token, it forms no cluster with a node of this release that has none or another one.
+    pub(crate) token_network: Option<HttpNetwork<C>>,
     pub(crate) versions: Arc<Versions<C>>,
     pub(crate) store_id: StoreId,
     pub(crate) cluster_id: ClusterId,
@@ -35,13 +38,13 @@ impl<C: NodeTypeConfig> AskVersions<C> {
     /// Records the plan, once all other nodes were asked.
     pub(crate) async fn settle(&self) {
         let known: Vec<_> = self.known().values().copied().collect();
-        let plan = plan(&known);
+        let plan = plan(&known, self.token_network.is_some());
         if known.len() < self.others || self.versions.plan.borrow().is_some() {
             return;
         }
         let (store_id, cluster_id) = (self.store_id, self.cluster_id);
-        if let Some(Plan::Agreed(version)) = plan {
-            self.versions.store(Some(Record { store_id, cluster_id, version })).await;
+        if let Some(Plan::Agreed { version, requires_token }) = plan {
+            self.versions.store(Some(Record { store_id, cluster_id, version, requires_token })).await;
         }
         self.versions.plan.send_replace(plan);
     }
@@ -65,11 +68,16 @@ impl<C: NodeTypeConfig> FormationNetwork<C> for AskVersions<C> {
         node: &BasicNode,
         request: FormRequest<u64>,
     ) -> Result<FormReply<u64>, NetworkError> {
+        let has_shown_token = match &self.token_network {
+            Some(network) => network.compare_token(target, node).await?.is_some(),
+            None => false,
+        };
         let reply = self.network.form(target, node, request).await?;
         if let FormReply::Recorded { from, .. } = reply {
             let was_asked = self.known().get(&target).is_some_and(Option::is_some);
             if !was_asked && from.node_id == target {
-                let version = self.version_of(from, node).await;
+                let version =
+                    self.version_of(from, node).await.or(has_shown_token.then_some(ClusterVersion::TOKEN));
                 self.known().insert(target, version);
             }
             self.settle().await;
@@ -79,11 +87,13 @@ impl<C: NodeTypeConfig> FormationNetwork<C> for AskVersions<C> {
 }
 
 /// The plan for a cluster whose other nodes know these versions. `None` if it keeps the first version.
-fn plan(known: &[Option<ClusterVersion>]) -> Option<Plan> {
+fn plan(known: &[Option<ClusterVersion>], has_token: bool) -> Option<Plan> {
     match known.iter().flatten().copied().fold(ClusterVersion::NEWEST, ClusterVersion::min) {
         common if common <= ClusterVersion::FIRST => None,
         _ if known.contains(&None) => Some(Plan::Ask),
-        common => Some(Plan::Agreed(common)),
+        version => {
+            Some(Plan::Agreed { version, requires_token: has_token && version >= ClusterVersion::TOKEN })
+        }
     }
 }
 
@@ -95,15 +105,23 @@ mod tests {
     fn a_new_cluster_gets_the_newest_version_that_all_its_nodes_know() {
         let [first, stated, newest] = [ClusterVersion::FIRST, ClusterVersion::STATED, ClusterVersion::NEWEST];
         let later = ClusterVersion(newest.0 + 1);
+        let agreed = |version| Some(Plan::Agreed { version, requires_token: false });
         for (known, planned) in [
-            (vec![], Some(Plan::Agreed(newest))),
-            (vec![Some(newest), Some(later)], Some(Plan::Agreed(newest))),
-            (vec![Some(newest), Some(stated)], Some(Plan::Agreed(stated))),
+            (vec![], agreed(newest)),
+            (vec![Some(newest), Some(later)], agreed(newest)),
+            (vec![Some(newest), Some(stated)], agreed(stated)),
             (vec![Some(newest), Some(first)], None),
             (vec![None, Some(first)], None),
             (vec![None, Some(newest)], Some(Plan::Ask)),
         ] {
-            assert_eq!(plan(&known), planned, "{known:?}");
+            assert_eq!(plan(&known, false), planned, "{known:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_with_a_token_requires_it_unless_a_node_runs_an_earlier_release() {
+        for (version, requires_token) in [(ClusterVersion::TOKEN, true), (ClusterVersion::SESSIONS, false)] {
+            assert_eq!(plan(&[Some(version)], true), Some(Plan::Agreed { version, requires_token }));
         }
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The store leaves this file alone.
 pub(super) const FILE: &str = "first-version";
-/// A record has about 130 bytes.
+/// A record has about 150 bytes.
 const MAX_BYTES: u64 = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +19,9 @@ pub(crate) struct Record {
     pub(super) store_id: StoreId,
     pub(super) cluster_id: ClusterId,
     pub(super) version: ClusterVersion,
+    /// Whether all its nodes have shown the token.
+    #[serde(default)]
+    pub(super) requires_token: bool,
 }
 
 impl Record {
@@ -66,7 +69,7 @@ mod tests {
     fn a_record_counts_only_whole_and_only_for_its_store_and_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let (store_id, cluster_id) = (StoreId(u128::MAX), ClusterId(u128::MAX - 1));
-        let record = Record { store_id, cluster_id, version: ClusterVersion::SESSIONS };
+        let record = Record { store_id, cluster_id, version: ClusterVersion::TOKEN, requires_token: true };
         record.write(dir.path()).unwrap();
         assert_eq!(Record::read(dir.path()), Some(record));
 

@@ -8,13 +8,14 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 8] = [
+pub const WALKED: [&str; 9] = [
     "README.md",
     "docs/getting-started.md",
     "docs/operating.md",
     "docs/backup.md",
     "docs/recovery.md",
     "docs/tls.md",
+    "docs/tokens.md",
     "examples/raftexample/README.md",
     "examples/graph-partitions/README.md",
 ];

@@ -12,4 +12,5 @@ mod nodes;
 mod running;
 mod starting;
 mod table;
+mod tokens;
 mod upgrading;

@@ -12,6 +12,7 @@ const TESTS: &[&str] = &[
     include_str!("joining.rs"),
     include_str!("running.rs"),
     include_str!("starting.rs"),
+    include_str!("tokens.rs"),
     include_str!("upgrading.rs"),
 ];
 

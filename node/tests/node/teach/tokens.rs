@@ -1,0 +1,258 @@
+//! The token between nodes: when it is required, how it changes, and what a node without it is told.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use openraft_node::{Backup, Consistency, Fatal, Node, Survivor, Token, WriteError};
+use tempfile::TempDir;
+
+use super::nodes::{Builder, Words, addresses, end, lead, node, refusal, soon, why_not_written};
+use super::table::explained;
+
+const OLD: &str = "the-first-token-of-this-cluster";
+const NEW: &str = "the-second-token-of-this-cluster";
+
+const NO_TOKEN: &str = "the cluster requires a token, and this node has none";
+const YOU_HAVE_NONE: &str = "it requires a token, and you have none";
+const NOT_ACCEPTED: &str = "it does not accept your token: give all nodes the same";
+const IT_HAS_NONE: &str = "it has no token: start it with the token of the cluster";
+const ANOTHER: &str = "it sends another token: the first line of the file must be the same on all nodes";
+
+fn word() -> String {
+    "word".to_owned()
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    soon(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+/// The directories of some nodes, and the list of those that form the cluster.
+struct Site {
+    dir: TempDir,
+    list: Vec<(u64, String)>,
+}
+
+impl Site {
+    fn new(founders: u64) -> Self {
+        Self { dir: tempfile::tempdir().unwrap(), list: addresses(founders) }
+    }
+
+    /// Writes the file of node `id`.
+    fn file(&self, id: u64, lines: &[&str]) -> PathBuf {
+        let (file, new) = (self.dir.path().join(format!("token-{id}")), self.dir.path().join("new"));
+        std::fs::write(&new, lines.join("\n")).unwrap();
+        std::fs::rename(new, &file).unwrap();
+        file
+    }
+
+    /// Node `id`, which forms the cluster if it is listed, and joins otherwise.
+    fn builder(&self, id: u64, token: Option<&str>) -> Builder<Words> {
+        let builder = node(self.dir.path(), id).config(|config| config.write_timeout_ms = 4_000);
+        let builder = match self.list.iter().any(|(listed, _)| *listed == id) {
+            true => builder.cluster(self.list.clone()),
+            false => builder.join([self.list[0].1.clone()]).listen(addresses(1).remove(0).1),
+        };
+        match token {
+            Some(token) => builder.token(Token::open(self.file(id, &[token])).unwrap()),
+            None => builder,
+        }
+    }
+
+    async fn start(&self, id: u64, token: Option<&str>) -> Node<Words> {
+        soon(self.builder(id, token).start()).await.unwrap()
+    }
+
+    /// Two nodes with a leader, which is the first.
+    async fn two(&self, tokens: [Option<&str>; 2]) -> [Node<Words>; 2] {
+        let nodes = [self.start(1, tokens[0]).await, self.start(2, tokens[1]).await];
+        lead(&nodes[0], &nodes[1]).await;
+        write(&nodes[0]).await;
+        // From here on the version is raised.
+        until(|| nodes.iter().all(|node| node.status().cluster_version > Some(4))).await;
+        nodes
+    }
+}
+
+/// Repeats an order that a busy machine has kept from being done in time.
+async fn decided<T>(order: impl AsyncFn() -> Result<T, WriteError>) -> Result<T, WriteError> {
+    soon(async {
+        loop {
+            match order().await {
+                Err(WriteError::NotWritten { .. } | WriteError::OutcomeUnknown { .. }) => {}
+                Err(error) if error.to_string().contains("has not answered within") => {}
+                answer => return answer,
+            }
+        }
+    })
+    .await
+}
+
+async fn write(node: &Node<Words>) {
+    decided(async || node.write(word()).await).await.unwrap();
+}
+
+async fn require(node: &Node<Words>, required: bool) -> Result<(), WriteError> {
+    decided(async || node.raft_node().set_token_required(required).await).await
+}
+
+async fn purge(node: &Node<Words>) {
+    drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
+    soon(async { while !node.raft().trigger().purge().await.unwrap() {} }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_forms_with_a_token_admits_only_nodes_that_have_it() {
+    let site = Site::new(1);
+    let first = site.start(1, Some(OLD)).await;
+    for (token, row) in [(None, YOU_HAVE_NONE), (Some(NEW), NOT_ACCEPTED)] {
+        write(&first).await;
+        let joiner = site.start(2, token).await;
+        explained(&soon(joiner.ready()).await.unwrap_err().to_string(), row);
+        assert_eq!((first.status().members.len(), joiner.peek(|words| words.0.len())), (1, 0));
+        end([joiner]).await;
+    }
+
+    // This one gets the setting with a snapshot, and a group works between the two.
+    until(|| first.raft().requires_token()).await;
+    purge(&first).await;
+    let second = site.start(2, Some(OLD)).await;
+    until(|| second.raft_node().requires_token()).await;
+    assert!(second.status().snapshot_index.is_some());
+    soon(first.groups().lead(7)).await.unwrap();
+    let seven = soon(second.groups().join(7, [first.address()])).await.unwrap();
+    decided(async || seven.write(word()).await).await.unwrap();
+    end([second, first]).await;
+    for id in [1, 2] {
+        refusal(site.builder(id, None), NO_TOKEN).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_cluster_forms_while_a_node_lacks_the_token_and_a_member_with_another_takes_no_part() {
+    let site = Site::new(2);
+    let (first, second) = (site.start(1, Some(OLD)).await, site.start(2, None).await);
+    tokio::join!(why_not_written(&first, word, IT_HAS_NONE), why_not_written(&second, word, YOU_HAVE_NONE));
+    end([first, second]).await;
+
+    let [first, second] = site.two([Some(OLD); 2]).await;
+    until(|| second.raft().requires_token()).await;
+    end([second]).await;
+    let second = site.start(2, Some(NEW)).await;
+    assert!(second.raft_node().requires_token(), "from its start on");
+    why_not_written(&second, word, NOT_ACCEPTED).await;
+    end([second, first]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_back() {
+    let site = Site::new(2);
+    end(site.two([None; 2]).await).await;
+    for (tokens, row) in [
+        ([None, Some(OLD)], IT_HAS_NONE),
+        ([Some(OLD), None], IT_HAS_NONE),
+        ([Some(OLD), Some(NEW)], ANOTHER),
+    ] {
+        let nodes = site.two(tokens).await;
+        let refused = require(&nodes[0], true).await.unwrap_err().to_string();
+        explained(&refused, "not every member has shown the token: …");
+        explained(&refused, row);
+        assert!(nodes.iter().all(|node| !node.raft_node().requires_token()));
+        end(nodes).await;
+    }
+
+    let nodes = site.two([Some(OLD); 2]).await;
+    for required in [true, false] {
+        require(&nodes[1], required).await.unwrap();
+        until(|| nodes.iter().all(|node| node.raft_node().requires_token() == required)).await;
+    }
+    end(nodes).await;
+
+    // No write has followed, so the stores do not know that it is taken back. A new node receives the entry that once required the token.
+    let [first, second] = site.two([None; 2]).await;
+    let third = site.start(3, None).await;
+    soon(third.ready()).await.unwrap();
+    write(&third).await;
+    end([third, second, first]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_lost_its_token_before_the_entry_reaches_it_stops() {
+    let site = Site::new(2);
+    end(site.two([None; 2]).await).await;
+    let [first, second] = site.two([Some(OLD), None]).await;
+    // As if the second had been restarted just after it had shown the token. It may stop before it answers.
+    let ordered = async {
+        loop {
+            let _ = first.raft().set_token_required(true, Vec::new()).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        stopped = soon(second.stopped()) => assert_eq!(stopped, Fatal::NoToken),
+        () = ordered => {}
+    }
+    assert!(std::net::TcpStream::connect(second.address()).is_err());
+    end([first]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_changes_in_three_steps_without_a_restart() {
+    let site = Site::new(2);
+    let tokens = [1, 2].map(|id| Token::open(site.file(id, &[OLD])).unwrap());
+    let start =
+        async |id: u64| site.builder(id, None).token(tokens[id as usize - 1].clone()).start().await.unwrap();
+    let nodes = [start(1).await, start(2).await];
+    for lines in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
+        for (id, token) in (1..).zip(&tokens) {
+            write(&nodes[0]).await;
+            site.file(id, lines);
+            token.reload();
+            write(&nodes[1]).await;
+        }
+    }
+    let joiner = site.start(3, Some(OLD)).await;
+    explained(&soon(joiner.ready()).await.unwrap_err().to_string(), NOT_ACCEPTED);
+    end([joiner].into_iter().chain(nodes)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_one() {
+    async fn check(site: &Site) {
+        refusal(site.builder(1, None), NO_TOKEN).await;
+        let node = site.start(1, Some(NEW)).await;
+        assert!(node.raft_node().requires_token());
+        write(&node).await;
+        assert!(node.raft_node().requires_token());
+        end([node]).await;
+    }
+    let data = |dir: &Path| dir.join("node-1");
+
+    let (site, elsewhere) = (Site::new(2), Site::new(1));
+    let [node, lost] = site.two([Some(OLD); 2]).await;
+    until(|| node.raft().requires_token()).await;
+    let (pieces, file) =
+        (soon(node.raft_node().backup(Consistency::Linearizable)).await, site.dir.path().join("backup"));
+    std::fs::write(&file, pieces.unwrap().try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
+    end([node, lost]).await;
+
+    let backup = Backup::open(file).await.unwrap();
+    backup.restore(data(elsewhere.dir.path()), 1, &elsewhere.list[0].1, None).await.unwrap();
+    check(&elsewhere).await;
+
+    let survivor = Survivor::open(data(site.dir.path())).await.unwrap();
+    survivor.prepare(None, Vec::new()).await.unwrap().carry_out().await.unwrap();
+    check(&site).await;
+}
+
+#[tokio::test]
+async fn a_node_does_not_start_with_the_token_of_a_client() {
+    let row = "a node sends the first token of its file to its peers, and this one has the role …";
+    refusal(Site::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
+}
