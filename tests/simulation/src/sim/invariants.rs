@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft_engine::{
     AppendReply, AppendResult, BasicNode, HeartbeatReply, LogId, LogIdOptionExt, Replica, ServerState,
-    StepDown, StoredMembership, Vote, VoteReply, VoteRequest, quorum,
+    SnapshotMeta, StepDown, StoredMembership, Vote, VoteReply, VoteRequest, quorum,
 };
 use tokio::sync::Notify;
 
@@ -100,6 +100,8 @@ pub(super) struct Invariants {
     /// The same, if that membership is a joint one.
     joint: Option<LogId<u64>>,
     applied: Vec<Applied>,
+    /// The log ids of the memberships among them, by their indexes.
+    applied_memberships: BTreeMap<u64, LogId<u64>>,
     /// The index at which each proposal was applied.
     places: BTreeMap<u64, u64>,
     /// The proposals of which a client was told that they will never be in a log.
@@ -291,8 +293,15 @@ impl Invariants {
         self.stores.get(&replica).map_or(0, |store| store.snapshot.next_index())
     }
 
-    /// Notes that a snapshot is durable.
-    pub(super) fn snapshot(&mut self, replica: Replica<u64>, upto: Option<LogId<u64>>) {
+    /// Notes that a snapshot is durable. It must state the membership that is in force at its last entry.
+    pub(super) fn snapshot(&mut self, replica: Replica<u64>, meta: &SnapshotMeta<u64, BasicNode>) {
+        let (upto, stated) = (meta.last_log_id, meta.membership.log_id);
+        let in_force = self.applied_memberships.range(..upto.next_index()).next_back().map(|(_, id)| *id);
+        self.require(stated == in_force, || {
+            format!(
+                "{replica} holds a snapshot up to {upto:?} with the membership {stated:?}, not {in_force:?}"
+            )
+        });
         let store = self.store(replica);
         store.snapshot = store.snapshot.max(upto);
         let known = self.applied.len() as u64;
@@ -570,6 +579,11 @@ impl Invariants {
             });
         }
         self.applied.push(applied);
+    }
+
+    /// Notes that a node has applied a membership.
+    pub(super) fn applies_membership(&mut self, log_id: LogId<u64>) {
+        self.applied_memberships.insert(log_id.index, log_id);
     }
 
     /// Checks the reply that tells a client that its write was applied.

@@ -52,6 +52,9 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Watch<C> {
             let (replica, log_id) = (self.replica, entry.log_id);
             tell(&self.observer, Event::Applied { node: replica.node_id, log_id, payload });
             self.observer.invariants(|invariants| invariants.applies(replica, log_id, payload, is_write));
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                self.observer.invariants(|invariants| invariants.applies_membership(log_id));
+            }
         }
     }
 
@@ -64,7 +67,7 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Watch<C> {
     }
 
     fn snapshot(&self, meta: &SnapshotMetaOf<C>) {
-        self.observer.invariants(|invariants| invariants.snapshot(self.replica, meta.last_log_id));
+        self.observer.invariants(|invariants| invariants.snapshot(self.replica, meta));
         self.disk.has_snapshot(meta.last_log_id.next_index());
     }
 }
