@@ -37,8 +37,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Promises that [`apply`](App::apply) never blocks, and takes well below a millisecond. The node then calls it on the threads
     /// of its runtime. These also send the heartbeats of all groups: if the promise is broken, groups may lose their leaders.
     ///
-    /// Without the promise, the node takes one of the runtime's blocking threads. Leave some free: if all of them wait for writes,
-    /// nothing is applied until these time out.
+    /// Without the promise, the node calls it on a thread of its own, with a stack of 8 MiB.
     const APPLY_IS_QUICK: bool = false;
     /// The same promise for [`query`](App::query). With both, it is also given for `clone`.
     const QUERY_IS_QUICK: bool = false;

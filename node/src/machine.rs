@@ -7,6 +7,7 @@
 //! In front of the application's state, a snapshot has the client sessions, if the version of the cluster knows them.
 
 mod shared;
+mod threads;
 
 use std::any::Any;
 use std::fmt::{Debug, Display};

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::threads::run;
 use crate::App;
 
 /// How many queries of one group run at the same time. More could take all threads that other groups need.
@@ -141,24 +142,5 @@ impl<A: App> SharedApp<A> {
     pub(crate) async fn replace(&self, new: A) {
         let old = self.change(|state| std::mem::replace(state, new)).await;
         run(false, move || drop(old)).await;
-    }
-}
-
-/// Does `work` on this thread if it is quick or if there is no runtime, and otherwise on one that may block. If `work` panics, so
-/// does this.
-async fn run<T: Send + 'static>(is_quick: bool, work: impl FnOnce() -> T + Send + 'static) -> T {
-    if is_quick {
-        return work();
-    }
-    let Ok(runtime) = Handle::try_current() else { return work() };
-    let (tell, told) = oneshot::channel();
-    // In a box, because tokio's code would otherwise be compiled again for every application. The caller may have given up.
-    let work: Box<dyn FnOnce() + Send> =
-        Box::new(move || drop(tell.send(catch_unwind(AssertUnwindSafe(work)))));
-    runtime.spawn_blocking(work);
-    match told.await {
-        Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
-        // The runtime is shutting down, and drops this task too.
-        Err(_) => std::future::pending().await,
     }
 }
