@@ -297,9 +297,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.apply_ordered = self.state.apply_ordered.max(Some(last));
         self.state.applied = self.state.applied.max(Some(last));
         self.take_snapshot_membership(&meta.membership);
-        if let Some(heard) = self.timing.heard {
-            self.settle_election_deadline(heard);
-        }
+        // A node that has fetched the snapshot may have heard no leader yet.
+        self.settle_election_deadline(self.timing.heard.unwrap_or(Timestamp::ZERO));
         self.release_reads();
         let kind = WaitingKind::Snapshot { position, matched: last };
         if vote.same_candidate(&self.state.vote) {

@@ -1,6 +1,6 @@
 //! Tests of a node that holds damaged entries.
 
-use super::bench::{Bench, asks, at, config, entries, found};
+use super::bench::{Bench, asks, at, config, entries, found, voters};
 use super::misfits::takes_no_part;
 use crate::{
     AppendResult, Command, EngineConfig, LogId, Misfit, RestartState, SavedVote, ServerState, SnapshotMeta,
@@ -153,4 +153,18 @@ fn a_node_whose_vote_is_lost_takes_no_part() {
     let mut node = Bench::with(config(1), found);
     assert_eq!(node.engine.misfit(), Some(Misfit::LostVote));
     takes_no_part(&mut node);
+}
+
+#[test]
+fn a_node_that_a_fetched_snapshot_makes_a_voter_campaigns_though_it_has_heard_no_leader() {
+    let mut node = Bench::node(1, &[2, 3], &[2, 2, 2]);
+    node.engine.handle_damage(node.now, Some(1));
+    let (token, membership) = (node.token(), StoredMembership::new(at(2, 5), voters(&[1, 2, 3])));
+    let meta = SnapshotMeta { last_log_id: Some(at(2, 6)), membership, snapshot_id: "s".to_owned() };
+    node.engine.handle_fetched_snapshot(node.now, token, meta);
+    node.run();
+    node.engine.handle_snapshot_installed(true);
+    node.flush_all();
+    node.deadline();
+    assert_eq!(node.engine.role(), ServerState::Candidate);
 }
