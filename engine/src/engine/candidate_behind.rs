@@ -4,11 +4,18 @@
 //!
 //! - In a cluster of three, the voter that refuses such a candidate campaigns without further waiting.
 //! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up.
+//!
+//! A third rule keeps such a candidate from preventing all elections: see [`Engine::outrun`].
 
-use super::Engine;
 use super::state::Role;
+use super::{Engine, NUMBER_MAX};
 use crate::quorum::{self, VoteResult};
-use crate::{Node, NodeId, Timestamp};
+use crate::{Node, NodeId, Timestamp, VoteReply};
+
+/// After this many terms without a new entry, a candidate that is behind is [outrun](Engine::outrun).
+const TERMS_IN_VAIN: u64 = 4;
+/// By more terms than it can begin during one election timeout of another node.
+const HEAD_START: u64 = 8;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when `candidate` asks for a vote, and its log is behind this one.
@@ -26,6 +33,20 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // If the two are a quorum, no third follower can split the votes.
         if quorum::vote_result(voters, |id| Some(both.contains(id))) == VoteResult::Won {
             *due = now.max(shortest).min(*due);
+        }
+    }
+
+    /// Called with each answer to a vote request. A candidate without pre-vote raises its term at each timeout. If its log is
+    /// so far behind that it does not know this node as a voter, this node learns each term only from a refusal, and would
+    /// ask for the next one too late, for ever. So its next campaign leaves out some terms.
+    pub(super) fn outrun(&mut self, voter: &VoteReply<NID>) {
+        // A campaign that a leader wants is repeated without a timeout.
+        let is_wanted = matches!(&self.state.role, Role::Candidate(candidate) if candidate.deposes.is_some());
+        let Some(last) = self.state.log.last().filter(|_| !is_wanted) else { return };
+        let campaigns = !voter.vote.committed && voter.vote.node_id == voter.from.node_id;
+        let in_vain = voter.vote.term.saturating_sub(last.leader_id.term) >= TERMS_IN_VAIN;
+        if campaigns && in_vain && !voter.granted && voter.last_log_id < Some(last) {
+            self.state.seen_term = self.state.seen_term.max((voter.vote.term + HEAD_START).min(NUMBER_MAX));
         }
     }
 

@@ -222,6 +222,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if is_believable(&reply.vote) {
             self.state.seen_term = self.state.seen_term.max(reply.vote.term);
+            self.outrun(&reply);
         }
         let answers = match &mut self.state.role {
             Role::PreCandidate(pre) if reply.pre_vote && asked == pre.vote => &mut pre.answers,

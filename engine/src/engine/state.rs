@@ -34,7 +34,7 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) promised: bool,
     /// Whether this follower rests: see `rest.rs`. `Timing` has the time at which this ends.
     pub(crate) rests: bool,
-    /// The greatest term that this node has seen. Its next campaign uses a greater one.
+    /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign uses a greater one.
     pub(crate) seen_term: u64,
     pub(crate) role: Role<NID, N>,
     /// A member has told this node that it was removed. This node does not campaign until a leader sends it a message.

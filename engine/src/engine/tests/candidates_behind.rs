@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, at, config, found, replica};
-use crate::{Command, EngineConfig, ServerState, Vote, VoteRequest};
+use crate::{Command, EngineConfig, ServerState, Vote, VoteReply, VoteRequest};
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -101,4 +101,23 @@ fn a_message_of_a_leader_cancels_the_handover() {
     assert!(node.engine.timing.preferred.is_some());
     node.heartbeat(12, None);
     assert_eq!(node.engine.timing.preferred, None);
+}
+
+/// The term of node 1's next campaign, after node 3 has refused it with this vote and a log that ends at this index.
+fn next_term_after(vote: Vote<u64>, index: u64) -> u64 {
+    let mut node = Bench::with(config(1), found(&[1, 2, 3], &[12, 12]));
+    node.deadline();
+    node.flush_all();
+    let reply = VoteReply { from: replica(3), vote, last_log_id: Some(at(12, index)), ..Default::default() };
+    node.engine.handle_vote_reply(node.now, node.engine.vote(), reply);
+    node.deadline();
+    node.engine.vote().term
+}
+
+#[test]
+fn a_node_gets_ahead_of_a_candidate_that_is_behind_and_raises_its_term_again_and_again() {
+    assert_eq!(next_term_after(Vote::new(20, 3), 1), 29);
+    assert_eq!(next_term_after(Vote::new(14, 3), 1), 15, "it has only just begun");
+    assert_eq!(next_term_after(Vote::new(20, 3), 2), 21, "it can win");
+    assert_eq!(next_term_after(Vote::new(20, 2), 1), 21, "it is no candidate");
 }
