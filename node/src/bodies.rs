@@ -207,7 +207,6 @@ where
     if size > limit {
         return Err(too_large(Some(size)));
     }
-    // A stream of HTTP/2 that is reset without an error ends like a whole one.
     if size < announced {
         return Err(BodyError::Incomplete { cause: format!("it ended after {size} of {announced} bytes") });
     }
