@@ -228,7 +228,13 @@ const FULL: &[Scope] = &[
 
 /// The largest first, so that the threads end at about the same time.
 const LONG: &[Scope] = &[
-    Scope { budgets: at_most(&[(Beat, 2), (Write, 1), (Timeout, 2), (Crash, 1)]), under_way_max: 4, ..REST },
+    Scope {
+        name: "rest-timeouts",
+        budgets: at_most(&[(Beat, 1), (Write, 1), (Timeout, 2), (Crash, 1)]),
+        under_way_max: 4,
+        ..REST
+    },
+    Scope { budgets: at_most(&[(Beat, 2), (Write, 1), (Timeout, 1), (Crash, 1)]), under_way_max: 4, ..REST },
     Scope {
         budgets: at_most(&[(Read, 2), (Write, 1), (Timeout, 1)]),
         under_way_max: 4,
