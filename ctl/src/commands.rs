@@ -10,12 +10,14 @@ use crate::exit::Failure;
 use crate::health::{self, Scope};
 use crate::options::{HealthOptions, MemberCommand};
 use crate::replace::{self, ReplaceOptions};
+use crate::require_token::{self, RequireTokenOptions};
 use crate::{Command, Program, members};
 
 const WHOLE_CLUSTER: &str = "whole_cluster";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `discard`, `member replace`, `member remove --despite-groups` and `health --cluster`.
+/// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`, `member remove --despite-groups` and
+/// `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(Chosen);
 
@@ -25,6 +27,7 @@ enum Chosen {
     RemoveDespiteGroups(MemberCommand),
     Replace(ReplaceOptions),
     Discard(DiscardOptions),
+    RequireToken(RequireTokenOptions),
     Other(Command),
 }
 
@@ -39,6 +42,7 @@ impl Commands {
             Chosen::RemoveDespiteGroups(command) => members::run(command, members::Groups::Ignore).await,
             Chosen::Replace(options) => replace::replace(options).await,
             Chosen::Discard(options) => discard::discard(options).await,
+            Chosen::RequireToken(options) => require_token::require_token(options).await,
             Chosen::Other(command) => command.run(program).await,
         }
     }
@@ -59,6 +63,7 @@ fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::
 }
 
 fn with_additions(program: clap::Command) -> clap::Command {
+    let program = program.subcommand(require_token::command());
     let program = change(program, "health", |health| {
         let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
         health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
@@ -90,7 +95,7 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        name == "discard" || Command::has_subcommand(name)
+        ["discard", require_token::NAME].contains(&name) || Command::has_subcommand(name)
     }
 }
 
@@ -101,6 +106,10 @@ impl FromArgMatches for Commands {
         }
         if let Some(discard) = matches_of(matches, &["discard"]) {
             return DiscardOptions::from_arg_matches(discard).map(|options| Self(Chosen::Discard(options)));
+        }
+        if let Some(require) = matches_of(matches, &[require_token::NAME]) {
+            return RequireTokenOptions::from_arg_matches(require)
+                .map(|options| Self(Chosen::RequireToken(options)));
         }
         let is_set =
             |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));

@@ -74,6 +74,7 @@ mod program;
 pub mod progress;
 pub mod recover;
 mod replace;
+mod require_token;
 pub mod serve;
 pub mod spoken;
 pub mod status;

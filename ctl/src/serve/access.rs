@@ -46,8 +46,10 @@ pub struct AccessOptions {
     /// of the cluster.
     #[arg(long, requires = "tls_cert")]
     tls_node_names: bool,
-    /// Answer only clients that send the token in this file, for networks without certificates. Give all nodes the same token.
-    /// It does not stop other programs from taking part as nodes. Only TLS does.
+    /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all nodes the same file.
+    /// docs/tokens.md explains it.
+    ///
+    /// A changed file is used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -115,10 +117,14 @@ impl NodeAccess {
         self.own.clone()
     }
 
-    /// From now on, SIGHUP reads the certificates again, if there are any: see [`Stop::reload_on_hangup`].
+    /// From now on, SIGHUP reads the certificates and the tokens again, if there are any: see [`Stop::reload_on_hangup`].
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
-        if let Some(tls) = self.own.tls.clone() {
-            stop.reload_on_hangup(move || tls.reload_and_log());
+        let Access { tls, token } = self.own.clone();
+        if tls.is_some() || token.is_some() {
+            stop.reload_on_hangup(move || {
+                tls.iter().for_each(Tls::reload_and_log);
+                token.iter().for_each(|token| token.reload());
+            });
         }
     }
 }

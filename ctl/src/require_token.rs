@@ -1,0 +1,43 @@
+//! `require-token`: makes the nodes demand the token from each other, or takes that back.
+
+use clap::Args;
+use http::Method;
+use openraft_node::TokenAnswer;
+use openraft_node::api::REQUIRE_TOKEN_PATH;
+
+use crate::client::Repeat;
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+
+pub(crate) const NAME: &str = "require-token";
+const ABOUT: &str = "Make the nodes demand the token from each other";
+const DETAILS: &str = "\
+    Then a node without the token can neither join nor start as a member. All members must answer, and send the same token. A \
+    cluster that was formed with a token requires it already. docs/tokens.md explains the steps.";
+
+#[derive(Args, Debug)]
+pub(crate) struct RequireTokenOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// Take it back: nodes no longer demand the token from each other. Clients still need it.
+    #[arg(long)]
+    off: bool,
+}
+
+pub(crate) fn command() -> clap::Command {
+    let command = RequireTokenOptions::augment_args(clap::Command::new(NAME));
+    command.about(ABOUT).long_about(format!("{ABOUT}.\n\n{DETAILS}"))
+}
+
+pub(crate) async fn require_token(options: RequireTokenOptions) -> Result<(), Failure> {
+    let call = Call::new(if options.off { Method::DELETE } else { Method::POST }, REQUIRE_TOKEN_PATH);
+    let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
+    let answered = answered.map_err(|error| error.of_an_earlier_release("require the token"))?;
+    let answer: TokenAnswer = answered.json("the setting is committed")?;
+    let what = if answer.required { "demand" } else { "do not demand" };
+    options.output.show(&answer, format!("ok, the nodes {what} the token from each other\n"))
+}
