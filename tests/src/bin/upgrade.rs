@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use openraft_tests::chaos::program;
-use openraft_tests::upgrade::{Settings, run};
+use openraft_tests::upgrade::{Settings, Story, run};
 
 /// Starts three nodes of one release on loopback, replaces them one by one by those of another, back, and forth again; then
 /// raises the version of the cluster. Without `go-back`, the first release must then be refused. On the way, the cluster changes to TLS and
@@ -17,6 +17,9 @@ use openraft_tests::upgrade::{Settings, run};
 /// Exit codes: 0 if nothing was lost, refused or out of order; 1 if something was; 2 if it could not be run.
 #[derive(Parser)]
 struct Arguments {
+    /// What is done. The description above is that of the first story.
+    #[arg(long, value_enum, default_value_t)]
+    story: Story,
     /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is built.
     #[arg(long, default_value = "deae7ef")]
     from: String,
@@ -52,7 +55,7 @@ fn upgrade(arguments: &Arguments) -> Result<bool, String> {
     let dir: PathBuf = std::env::temp_dir().join(format!("raft-upgrade-{}", std::process::id()));
     println!("upgrade: from {} to {}", from.display(), to.display());
     let (seconds, clients) = (arguments.seconds, arguments.clients);
-    let result = run(&Settings { from, to, dir: dir.clone(), seconds, clients });
+    let result = run(&Settings { story: arguments.story, from, to, dir: dir.clone(), seconds, clients });
     if arguments.keep || !matches!(result, Ok(true)) {
         eprintln!("upgrade: kept {}", dir.display());
     } else {

@@ -410,7 +410,7 @@ impl Cluster {
     }
 
     /// The member that leads, the one of the highest term where several say so.
-    pub(super) fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let statuses = self.statuses();
         let leaders = statuses.iter().filter(|status| status["role"] == "leader");
         leaders.max_by_key(|status| status["term"].as_u64())?["id"].as_u64()

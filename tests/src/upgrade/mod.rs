@@ -1,6 +1,6 @@
 //! Tests an upgrade and the way back. Under load, real nodes are replaced one by one by those of another release, on
 //! the same directories. The cluster also changes from plain text to TLS and back. The processes and the checks are
-//! those of [`chaos`](crate::chaos).
+//! those of [`chaos`](crate::chaos). `access` has the stories of clusters with a token or with TLS.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -19,6 +19,7 @@ use crate::chaos::run::judge;
 use crate::chaos::{shell, verdict};
 use crate::history::{Op, Operation, Outcome};
 
+mod access;
 #[path = "../../../network-http/tests/network/certificates.rs"]
 mod certificates;
 
@@ -32,9 +33,27 @@ const LOADS: [usize; 2] = [0, 2];
 /// How long a node may take to serve. If it takes longer, that is a defect.
 const PATIENCE: Duration = Duration::from_secs(180);
 
+/// What a run does.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+pub enum Story {
+    /// An open cluster is upgraded, goes back, and is upgraded again. On the way it changes to TLS, and back.
+    #[default]
+    ThereAndBack,
+    /// A cluster with a token is upgraded, and then requires the token.
+    WithToken,
+    /// A cluster that requires TLS is upgraded.
+    WithTls,
+    /// An open cluster of the later release gets a token, and requires it.
+    FirstToken,
+    /// A cluster of the later release changes its token.
+    TokenChange,
+}
+
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// What it does.
+    pub story: Story,
     /// The program with which the cluster begins, and to which it returns.
     pub from: PathBuf,
     /// The program of the other release.
@@ -51,6 +70,8 @@ pub struct Settings {
 struct Upgrade<'a> {
     settings: &'a Settings,
     cluster: Cluster,
+    /// Those of the nodes, in the order of their ids.
+    addresses: Vec<String>,
     /// The certificate of all nodes and clients.
     certificate: Files,
     histories: Vec<PathBuf>,
@@ -73,78 +94,126 @@ pub fn run(settings: &Settings) -> Result<bool, String> {
     let (program, dir) = (settings.from.clone(), settings.dir.clone());
     let network = Network::loopback(NODES)?;
     let ca = Ca::new();
-    let hosts: Vec<String> = (1..=NODES).map(|id| host(&network.address(id))).collect();
+    let addresses: Vec<String> = (1..=NODES).map(|id| network.address(id)).collect();
+    let hosts: Vec<String> = addresses.iter().map(|address| host(address)).collect();
     let certificate = ca.sign("all", &hosts.iter().map(String::as_str).collect::<Vec<_>>());
     let cluster = Cluster::new(program, network, dir, disks?, NODES, options.to_vec());
-    (1..=NODES).try_for_each(|id| cluster.start(id))?;
-    (1..=NODES).try_for_each(|id| cluster.wait_ready(id, PATIENCE, &|| false))?;
-
-    println!(
-        "{:<13} {:>4} {:>10} {:>10} {:>6} {:>7}",
-        "phase", "node", "back in ms", "operations", "failed", "unknown"
-    );
     let needs_go_back = release(&settings.from)? != release(&settings.to)?;
-    let mut upgrade =
-        Upgrade { settings, cluster, certificate, histories: Vec::new(), needs_go_back, unknown: 0 };
-    upgrade.step("upgrade", 1, &settings.to, Some("accept"))?;
-    upgrade.raising_is_refused()?;
-    (2..=NODES).try_for_each(|id| upgrade.step("upgrade", id, &settings.to, Some("accept")))?;
-    upgrade.phase("way back", &settings.from, None)?;
-    // Nodes that prefer TLS reach those that do not speak it.
-    upgrade.phase("upgrade again", &settings.to, Some("prefer"))?;
-    upgrade.clients_use_tls(true);
-    upgrade.end_the_upgrade()?;
-    // The way back from TLS, in the same modes.
-    upgrade.phase("TLS preferred", &settings.to, Some("prefer"))?;
-    upgrade.clients_use_tls(false);
-    upgrade.phase("plain again", &settings.to, None)?;
+    let mut upgrade = Upgrade {
+        settings,
+        cluster,
+        addresses,
+        certificate,
+        histories: Vec::new(),
+        needs_go_back,
+        unknown: 0,
+    };
+    match settings.story {
+        Story::ThereAndBack => upgrade.there_and_back(),
+        Story::WithToken => upgrade.with_token(),
+        Story::WithTls => upgrade.with_tls(),
+        Story::FirstToken => upgrade.first_token(),
+        Story::TokenChange => upgrade.token_change(),
+    }?;
     upgrade.verdict()
 }
 
 impl Upgrade<'_> {
-    /// Replaces the program of every node, one after the other.
-    fn phase(&mut self, name: &str, program: &Path, tls_mode: Option<&str>) -> Result<(), String> {
-        (1..=NODES).try_for_each(|id| self.step(name, id, program, tls_mode))
+    fn there_and_back(&mut self) -> Result<(), String> {
+        let (from, to) = (&self.settings.from, &self.settings.to);
+        let (accept, prefer) = (self.tls("accept"), self.tls("prefer"));
+        self.begin(from, &[])?;
+        self.step("upgrade", 1, to, &accept)?;
+        self.raising_is_refused()?;
+        (2..=NODES).try_for_each(|id| self.step("upgrade", id, to, &accept))?;
+        self.phase("way back", from, &[])?;
+        // Nodes that prefer TLS reach those that do not speak it.
+        self.phase("upgrade again", to, &prefer)?;
+        self.clients_use_tls(to, true);
+        self.end_the_upgrade()?;
+        // The way back from TLS, in the same modes.
+        self.phase("TLS preferred", to, &prefer)?;
+        self.clients_use_tls(to, false);
+        self.phase("plain again", to, &[])
     }
 
-    /// The options of a node in this mode. Programs of earlier releases know none.
-    fn tls(&self, mode: Option<&str>) -> Vec<String> {
-        let Some(mode) = mode else { return Vec::new() };
+    /// Forms the cluster.
+    fn begin(&self, program: &Path, options: &[String]) -> Result<(), String> {
+        for id in 1..=NODES {
+            self.cluster.set_program(id, program, options.to_vec());
+            self.cluster.start(id)?;
+        }
+        (1..=NODES).try_for_each(|id| self.cluster.wait_ready(id, PATIENCE, &|| false))?;
+        println!(
+            "{:<13} {:>4} {:>10} {:>10} {:>6} {:>7}",
+            "phase", "node", "took ms", "operations", "failed", "unknown"
+        );
+        Ok(())
+    }
+
+    /// Starts a node that does not run, and waits until it serves.
+    fn start(&self, id: u64, program: &Path, options: &[String]) -> Result<(), String> {
+        self.cluster.set_program(id, program, options.to_vec());
+        self.cluster.start(id)?;
+        self.cluster.wait_ready(id, PATIENCE, &|| false)
+    }
+
+    /// Replaces the program of every node, one after the other.
+    fn phase(&mut self, name: &str, program: &Path, options: &[String]) -> Result<(), String> {
+        (1..=NODES).try_for_each(|id| self.step(name, id, program, options))
+    }
+
+    /// The options of a node in this mode. Release 0.1.0 knows none.
+    fn tls(&self, mode: &str) -> Vec<String> {
         let Files { cert, key, ca } = &self.certificate;
         let files = [("--tls-cert", cert), ("--tls-key", key), ("--tls-ca", ca)];
         let files = files.into_iter().flat_map(|(name, file)| [name.to_owned(), file.display().to_string()]);
         files.chain(["--tls-mode".to_owned(), mode.to_owned()]).collect()
     }
 
-    /// From now on, clients and administrator are those of the later program, and connect by TLS or in plain text.
-    fn clients_use_tls(&mut self, tls: bool) {
+    /// From now on, clients and administrator run `program`, and connect by TLS or in plain text.
+    fn clients_use_tls(&mut self, program: &Path, tls: bool) {
         let Files { cert, key, ca } = self.certificate.clone();
         let env = [("RAFT_KV_TLS_CERT", cert), ("RAFT_KV_TLS_KEY", key), ("RAFT_KV_TLS_CA", ca)];
-        self.cluster.set_client(&self.settings.to, env.into_iter().filter(|_| tls).collect());
+        self.cluster.set_client(program, env.into_iter().filter(|_| tls).collect());
+    }
+
+    /// How long there is load in each step, at least.
+    fn step_seconds(&self) -> u64 {
+        self.settings.seconds.div_ceil(NODES)
     }
 
     /// Replaces the program of one node while there is load.
-    fn step(&mut self, phase: &str, id: u64, program: &Path, tls_mode: Option<&str>) -> Result<(), String> {
+    fn step(&mut self, phase: &str, id: u64, program: &Path, options: &[String]) -> Result<(), String> {
+        self.under_load(phase, id, self.step_seconds(), |run| {
+            run.cluster.stop(id)?;
+            if *program == run.settings.from && run.needs_go_back {
+                shell::output(Command::new(&run.settings.to).arg("go-back").arg(run.cluster.data(id)))?;
+            }
+            run.start(id, program, options)
+        })
+    }
+
+    /// Does something to node `id`, or with 0 to the cluster, while there is load for `seconds`.
+    fn under_load(
+        &mut self,
+        phase: &str,
+        id: u64,
+        seconds: u64,
+        action: impl FnOnce(&Self) -> Result<(), String>,
+    ) -> Result<(), String> {
         let dir = self.settings.dir.join(format!("{}-{id}", phase.replace(' ', "-")));
         std::fs::create_dir_all(&dir).map_err(|e| format!("{} cannot be made: {e}", dir.display()))?;
         let clients = self.settings.clients.div_ceil(LOADS.len() as u64);
         let amount = Amount { clients, keys: 50, rest_ms: 10, timeout_ms: 60_000 };
-        let seconds = self.settings.seconds.div_ceil(NODES);
         let start = |index| Load::start(&self.cluster, &dir, index, amount, seconds, id);
         let loads: Result<Vec<Load>, String> = LOADS.into_iter().map(start).collect();
         let loads = loads?;
-        // Wait, so that requests are under way when the node is stopped.
+        // Wait, so that requests are under way when the action begins.
         std::thread::sleep(Duration::from_millis(300));
-        let stopped = Instant::now();
-        self.cluster.stop(id)?;
-        if *program == self.settings.from && self.needs_go_back {
-            let dir = self.cluster.data(id);
-            shell::output(Command::new(&self.settings.to).arg("go-back").arg(dir))?;
-        }
-        self.cluster.set_program(id, program, self.tls(tls_mode));
-        self.cluster.start(id)?;
-        self.cluster.wait_ready(id, PATIENCE, &|| false)?;
-        let away_ms = stopped.elapsed().as_millis();
+        let begun = Instant::now();
+        action(self)?;
+        let took_ms = begun.elapsed().as_millis();
 
         let end = Instant::now() + PATIENCE;
         let histories: Result<Vec<PathBuf>, String> =
@@ -152,7 +221,7 @@ impl Upgrade<'_> {
         let histories = histories?;
         let operations = verdict::read_histories(&histories)?;
         let (failed, unknown) = (failed(&operations), count(&operations, Outcome::Unknown));
-        println!("{phase:<13} {id:>4} {away_ms:>10} {:>10} {failed:>6} {unknown:>7}", operations.len());
+        println!("{phase:<13} {id:>4} {took_ms:>10} {:>10} {failed:>6} {unknown:>7}", operations.len());
         if failed > 0 {
             self.cluster
                 .defect(format!("{phase}, node {id}: {failed} operations failed until their deadline"));
@@ -164,11 +233,27 @@ impl Upgrade<'_> {
 
     /// What a command of the later program prints.
     fn command(&self, arguments: &[&str]) -> Result<String, String> {
-        let endpoints = self.cluster.endpoints();
+        self.command_at(&self.cluster.endpoints(), arguments)
+    }
+
+    fn command_at(&self, endpoints: &str, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(&self.settings.to);
         shell::output(
-            command.envs(self.cluster.client_env()).args(arguments).args(["--endpoints", &endpoints]),
+            command.envs(self.cluster.client_env()).args(arguments).args(["--endpoints", endpoints]),
         )
+    }
+
+    /// Runs a command that must succeed, and prints what it says.
+    fn say(&self, arguments: &[&str]) -> Result<(), String> {
+        self.command(arguments).map(|said| println!("{}", said.trim()))
+    }
+
+    /// Checks that `answer` is a refusal with these `words`.
+    fn is_refused(&self, answer: Result<String, String>, words: &str) {
+        match answer {
+            Err(said) if said.contains(words) => println!("refused: {}", said.trim()),
+            answer => self.cluster.defect(format!("no refusal with {words:?} came, but {answer:?}")),
+        }
     }
 
     /// Checks that the version is not raised while only node 1 runs the later program, if that program knows a newer version.
@@ -193,35 +278,23 @@ impl Upgrade<'_> {
     /// Raises the version as far as it goes, and checks that the earlier program refuses a directory that has not gone back, and
     /// says why.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
-        println!("{}", self.command(&["raise-version"])?.trim());
+        let (to, require) = (&self.settings.to, self.tls("require"));
+        self.say(&["raise-version"])?;
         // The next leader uses the additions of the new version.
-        self.phase("after the end", &self.settings.to.clone(), Some("require"))?;
-        self.plain_text_is_refused()?;
+        self.phase("after the end", to, &require)?;
+        self.plain_text_is_refused();
         self.cluster.stop(1)?;
         self.cluster.set_program(1, &self.settings.from, Vec::new());
         self.cluster.start(1)?;
-        let words = self.cluster.refused(1, PATIENCE)?;
-        println!("no way back: {words}");
-        if !words.contains("run the newer version") {
-            self.cluster
-                .defect(format!("an earlier program does not say why it refuses the directory: {words}"));
-        }
-        self.cluster.set_program(1, &self.settings.to, self.tls(Some("require")));
-        self.cluster.start(1)?;
-        self.cluster.wait_ready(1, PATIENCE, &|| false)
+        self.is_refused(Err(self.cluster.refused(1, PATIENCE)?), "run the newer version");
+        self.start(1, to, &require)
     }
 
     /// Checks that every node refuses a client without TLS, and says why.
-    fn plain_text_is_refused(&self) -> Result<(), String> {
+    fn plain_text_is_refused(&self) {
         let mut command = Command::new(&self.settings.to);
-        let endpoints = self.cluster.endpoints();
-        match shell::output(command.args(["get", "key", "--timeout-ms", "2000", "--endpoints", &endpoints])) {
-            Err(words) if words.contains("it accepts only TLS connections") => {
-                println!("no plain text: {}", words.trim());
-            }
-            answer => self.cluster.defect(format!("a client in plain text was not turned away: {answer:?}")),
-        }
-        Ok(())
+        command.args(["get", "key", "--timeout-ms", "2000", "--endpoints", &self.cluster.endpoints()]);
+        self.is_refused(shell::output(&mut command), "it accepts only TLS connections");
     }
 
     /// Checks the histories, and the present data of every node.
