@@ -87,7 +87,7 @@ mod wire;
 pub use client::{Dialer, Dns, HttpNetwork, PeerAddress, Resolver, Troubles, innermost};
 pub use options::{HttpOptions, ServerLimits};
 pub use role::Role;
-pub use server::{RaftSlot, ServerParts, serve, serve_with_tls};
+pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;
 pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// What the holder of a token or of a certificate is to a cluster.
+/// What the holder of a token or of a certificate is to a cluster. Each role may do what those after it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
@@ -33,6 +33,26 @@ impl Role {
     /// The role with this [`name`](Self::name).
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
+    }
+
+    /// Whether it may do everything that `other` may.
+    pub fn includes(self, other: Self) -> bool {
+        self.rank() >= other.rank()
+    }
+
+    /// The lower of the two roles.
+    #[must_use]
+    pub fn at_most(self, highest: Self) -> Self {
+        if highest.includes(self) { self } else { highest }
+    }
+
+    fn rank(self) -> u8 {
+        match self {
+            Self::Node => 3,
+            Self::Operator => 2,
+            Self::Client => 1,
+            Self::Monitor => 0,
+        }
     }
 }
 

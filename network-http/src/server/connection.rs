@@ -5,12 +5,12 @@ use std::error::Error;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, RETRY_AFTER};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Limited};
@@ -33,22 +33,27 @@ use tower_service::Service;
 use super::one_task::OneTask;
 use super::places::ConnectionPlace;
 use super::requests::Requests;
-use super::{Node, Phase, guard, peer_stream, reached};
+use super::{Node, Phase, Visitor, guard, peer_stream, reached};
 use crate::addressing::Named;
 use crate::body::FrameBody;
 use crate::frame::Kind;
 use crate::handshake::{self, Refusal};
-use crate::lock;
 use crate::options::{HTTP2_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, ServerLimits};
 use crate::repair::{self, Answer, RepairRequest, Wanted};
-use crate::tls::{Connection, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
+use crate::tls::{Connection, InPlainText, REQUIRES_TLS_HEADER, Shown, Tls, TlsMode};
 use crate::wire::{
     self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, KNOWN_VERSION_HEADER, REPAIR_PATH, RESUME_HEADER,
     StreamKind, TOKEN_PATH, VERSION_HEADER, WIRE_VERSION,
 };
+use crate::{Role, lock};
 
-/// The error of a node that requires TLS, for connections in plain text. It needs no escaping in JSON.
+/// The error of a node that requires TLS, for connections without a certificate. It needs no escaping in JSON.
 const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate that its CA has signed";
+/// Why a request on a path for peers is refused.
+const NOT_FOR_PEERS: &str =
+    "this is its address for clients or metrics: use the one that the other nodes know";
+const NO_NODE: &str = "your certificate is not that of a node: it lacks a DNS name node-ID.CLUSTER";
+const FROM_A_PAGE: &str = "only nodes use this path, and this request comes from a web page";
 
 /// How many requests may be under way on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
@@ -93,8 +98,11 @@ pub(super) struct Origin {
     place: Arc<ConnectionPlace>,
     /// Tells a connection of HTTP/2 to end after its present requests.
     refused: Notify,
-    /// The certificate of the other end; `None` if the connection is in plain text.
+    /// The certificate of the other end; `None` if it has shown none.
     shown: Option<Shown>,
+    visitor: Visitor,
+    /// Set by the first request without a certificate that is no probe.
+    in_plain_text: OnceLock<InPlainText>,
 }
 
 impl Origin {
@@ -102,6 +110,16 @@ impl Origin {
     pub(super) fn belongs_to_peer(&self) {
         lock(&self.busy).take();
         self.place.is_for_peer();
+    }
+
+    /// Ends the connection after `response`, which answers a request in this version of HTTP.
+    fn end_after<B>(&self, version: Version, response: &mut Response<B>) {
+        if version < Version::HTTP_2 {
+            // Without this, the client might send its next request on a connection that closes.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            self.refused.notify_one();
+        }
     }
 
     /// Checks that the certificate of the other end is that of `node_id`, if nodes are bound to theirs.
@@ -117,6 +135,7 @@ impl Origin {
 /// Serves one connection until it ends, makes no request for too long, or the server stops.
 pub(super) async fn run<C, S, B>(
     stream: TcpStream,
+    address_serves: Role,
     node: Arc<Node<C>>,
     app: S,
     busy: mpsc::Sender<()>,
@@ -139,14 +158,17 @@ pub(super) async fn run<C, S, B>(
             None => return,
         },
     };
-    let plain_text = node.tls.as_ref().filter(|_| stream.shown().is_none());
-    let _in_plain_text = plain_text.map(|tls| tls.in_plain_text(remote.ip()));
+    let certified = stream.shown().map(|shown| shown.certified(&node.identity.identity().cluster_name));
+    let only_tls =
+        node.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require || tls.has_roles());
     let origin = Arc::new(Origin {
         remote,
         busy: Mutex::new(Some(busy)),
         place,
         refused: Notify::new(),
         shown: stream.shown().cloned(),
+        visitor: Visitor::new(remote, address_serves, certified, only_tls),
+        in_plain_text: OnceLock::new(),
     });
     let (limits, phase, of_requests) = (node.limits.clone(), node.phase.clone(), origin.clone());
     let handler = move |request| handle(request, node.clone(), app.clone(), of_requests.clone()).boxed();
@@ -275,7 +297,7 @@ fn builder(limits: &ServerLimits, requests: Requests) -> auto::Builder<Requests>
 }
 
 async fn handle<C, S, B>(
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
     node: Arc<Node<C>>,
     mut app: S,
     origin: Arc<Origin>,
@@ -287,34 +309,47 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let only_tls = node.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
-    if only_tls && origin.shown.is_none() {
-        node.refusals.log(&origin.remote.ip().to_string(), "it came in plain text");
-        return Ok(match StreamKind::from_path(request.uri().path()) {
-            Some(_) => {
-                let refused = HelloReply::<C::NodeId>::Refused { reason: ONLY_TLS.to_owned(), lasting: true };
-                let frame = wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused);
-                Response::new(Either::Left(FrameBody::fixed(frame)))
+    let (path, visitor) = (request.uri().path(), &origin.visitor);
+    if let Some(tls) = node.tls.as_ref().filter(|_| origin.shown.is_none()) {
+        let is_probe = matches!(*request.method(), Method::GET | Method::HEAD) && tls.is_open_to_probe(path);
+        if !is_probe {
+            origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
+            if visitor.lacks_certificate() {
+                node.refusals.log(&origin.remote.ip().to_string(), "it came without a certificate");
+                return Box::pin(refuse(request, &node, &origin, ONLY_TLS)).await;
             }
-            None => {
-                let response = requires_tls(request.uri().path()).map_err(Failed::of)?;
-                Box::pin(turn_away(request, &node, &origin, response)).await
-            }
-        });
-    }
-    if !request.uri().path().starts_with("/raft/") {
-        if request.headers().contains_key(KNOWN_VERSION_HEADER) {
-            origin.place.is_for_peer();
-        } else if !origin.place.is_for_client() {
-            let response = full(origin.place.max()).map_err(Failed::of)?;
-            return Ok(Box::pin(turn_away(request, &node, &origin, response)).await);
         }
-        poll_fn(|cx| app.poll_ready(cx)).await.map_err(Failed::of)?;
-        let response = app.call(request).await.map_err(Failed::of)?;
-        return Ok(response.map(|body| Either::Right(body.map_err(Failed::of).boxed_unsync())));
     }
-    // In a box, because every request of a client would otherwise allocate and copy this large future too.
-    Ok(Box::pin(serve_peer(request, node, origin)).await.map_err(Failed::of)?.map(Either::Left))
+    let may_be_peer = visitor.role() == Some(Role::Node);
+    if path.starts_with("/raft/") {
+        let refusal = match may_be_peer {
+            false if visitor.address_serves() == Role::Node => Some(NO_NODE),
+            false => Some(NOT_FOR_PEERS),
+            true => request.headers().contains_key(ORIGIN).then_some(FROM_A_PAGE),
+        };
+        if let Some(reason) = refusal {
+            node.refusals.log(&origin.remote.ip().to_string(), reason);
+            return Box::pin(refuse(request, &node, &origin, reason)).await;
+        }
+        // In a box, because every request of a client would otherwise allocate and copy this large future too.
+        return Ok(Box::pin(serve_peer(request, node, origin)).await.map_err(Failed::of)?.map(Either::Left));
+    }
+    // Who has no role keeps no place: the connection ends after this request, or earlier if another one needs room.
+    let stays = visitor.role().is_some();
+    if may_be_peer && request.headers().contains_key(KNOWN_VERSION_HEADER) {
+        origin.place.is_for_peer();
+    } else if stays && !origin.place.is_for_client() {
+        let response = full(origin.place.max()).map_err(Failed::of)?;
+        return Ok(Box::pin(turn_away(request, &node, &origin, response)).await);
+    }
+    let version = request.version();
+    request.extensions_mut().insert(visitor.clone());
+    poll_fn(|cx| app.poll_ready(cx)).await.map_err(Failed::of)?;
+    let mut response = app.call(request).await.map_err(Failed::of)?;
+    if !stays {
+        origin.end_after(version, &mut response);
+    }
+    Ok(response.map(|body| Either::Right(body.map_err(Failed::of).boxed_unsync())))
 }
 
 /// Answers a request that only other nodes send.
@@ -472,25 +507,34 @@ async fn turn_away<C: RaftTypeConfig>(
     // If the connection closed with a part of the request unread, the client might not get the answer.
     let rest = Limited::new(request.into_body(), MAX_SMALL_FRAME_BYTES as usize).collect();
     let _ = tokio::time::timeout(node.limits.handshake_timeout, rest).await;
-    if version < Version::HTTP_2 {
-        // Without this, the client might send its next request on a connection that closes.
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    } else {
-        origin.refused.notify_one();
-    }
+    origin.end_after(version, &mut response);
     response.map(Either::Left)
 }
 
-/// The answer to a request in plain text, if the node requires TLS. Nodes of all releases understand it, and so do the
-/// clients of `openraft-node`: nothing was done.
-fn requires_tls(path: &str) -> http::Result<Response<FrameBody>> {
-    let body = match path {
-        FORM_PATH | JOIN_PATH | GROUP_PATH | REPAIR_PATH | TOKEN_PATH => ONLY_TLS.to_owned(),
-        _ => format!("{{\"code\":\"not_ready\",\"message\":\"{ONLY_TLS}\"}}"),
+/// Refuses a request for good. Nodes of all releases understand the answer, and so do the clients of `openraft-node`: nothing was
+/// done.
+async fn refuse<C: RaftTypeConfig>(
+    request: Request<Incoming>,
+    node: &Node<C>,
+    origin: &Origin,
+    reason: &str,
+) -> Answered {
+    let body = match request.uri().path() {
+        path if StreamKind::from_path(path).is_some() => {
+            let refused = HelloReply::<C::NodeId>::Refused { reason: reason.to_owned(), lasting: true };
+            let frame = wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused);
+            return Ok(Response::new(Either::Left(FrameBody::fixed(frame))));
+        }
+        path if path.starts_with("/raft/") => reason.to_owned(),
+        _ => format!("{{\"code\":\"not_ready\",\"message\":\"{reason}\"}}"),
     };
-    let response = Response::builder().status(StatusCode::FORBIDDEN).header(VERSION_HEADER, WIRE_VERSION);
-    let response = response.header(REQUIRES_TLS_HEADER, "1").header(CONTENT_TYPE, "application/json");
-    response.body(FrameBody::fixed(Bytes::from(body)))
+    let mut response = Response::builder().status(StatusCode::FORBIDDEN).header(VERSION_HEADER, WIRE_VERSION);
+    if origin.visitor.lacks_certificate() {
+        response = response.header(REQUIRES_TLS_HEADER, "1");
+    }
+    let response =
+        response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
+    Ok(turn_away(request, node, origin, response.map_err(Failed::of)?).await)
 }
 
 /// The answer to a client for which there is no connection left. It has the form of all errors of `openraft-node`, so that

@@ -1,7 +1,8 @@
 //! The server: one address for peers and for clients, HTTP/1.1 and HTTP/2.
 //!
 //! - this file: the parts of a server, how it accepts connections, and how it stops.
-//! - `connection`: one connection, and where each of its requests goes.
+//! - `listeners`: its addresses.
+//! - `connection`: one connection, and where each of its requests goes. `visitor`: who is at its other end.
 //! - `requests`: in which task each request runs. `one_task`: runs requests in the task of their connection.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `cores`: the core of each group.
@@ -17,11 +18,13 @@ mod cores;
 mod guard;
 mod in_order;
 mod intake;
+mod listeners;
 mod one_task;
 mod peer_stream;
 mod places;
 mod requests;
 mod snapshot;
+mod visitor;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -46,6 +49,8 @@ use crate::{OwnedTask, Tls};
 use places::Places;
 
 pub use cores::RaftSlot;
+pub use listeners::Listeners;
+pub use visitor::Visitor;
 
 /// The parts that a server needs.
 pub struct ServerParts<C: RaftTypeConfig, S> {
@@ -156,6 +161,23 @@ pub async fn serve_with_tls<C, S, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
+    serve_on(Listeners::new(listener), parts, tls, shutdown).await;
+}
+
+/// Like [`serve_with_tls`], at several addresses. They share [`ServerLimits::max_connections`].
+pub async fn serve_on<C, S, B>(
+    listeners: Listeners,
+    parts: ServerParts<C, S>,
+    tls: Option<Tls>,
+    shutdown: impl Future<Output = ()> + Send,
+) where
+    C: RaftTypeConfig,
+    S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
+    S::Future: Send,
+    S::Error: Into<Box<dyn Error + Send + Sync>>,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
     let ServerParts { identity, raft, formation, join, app, limits } = parts;
     let (phase, phase_seen) = watch::channel(Phase::Serving);
     let places = Places::new(limits.max_connections);
@@ -179,12 +201,12 @@ pub async fn serve_with_tls<C, S, B>(
     let mut connections = JoinSet::new();
     tokio::pin!(shutdown);
     loop {
-        let stream = tokio::select! {
+        let (stream, serves) = tokio::select! {
             biased;
             () = &mut shutdown => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
+            accepted = listeners.accept() => match accepted {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually there are no file descriptors left. Wait until some connections have ended.
                     tracing::warn!(%error, "no connection can be accepted");
@@ -194,11 +216,13 @@ pub async fn serve_with_tls<C, S, B>(
             },
         };
         let (node, app, busy) = (node.clone(), app.clone(), busy.clone());
-        if let Some(connection) = places.occupy(|place| connection::run(stream, node, app, busy, place)) {
+        if let Some(connection) =
+            places.occupy(move |place| connection::run(stream, serves, node, app, busy, place))
+        {
             connections.spawn(connection.boxed());
         }
     }
-    drop(listener);
+    drop(listeners);
     drop(busy);
     let _ = phase.send(Phase::Draining);
     if timeout(drain_timeout, idle.recv()).await.is_err() {

@@ -24,6 +24,8 @@ pub(super) enum Side {
 pub(super) struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) of_clients: Arc<dyn ClientCertVerifier>,
+    /// The same, but a client may show no certificate at all.
+    pub(super) of_clients_or_probes: Arc<dyn ClientCertVerifier>,
 }
 
 impl Authorities {
@@ -37,9 +39,11 @@ impl Authorities {
             })?;
         }
         let roots = Arc::new(roots);
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
-        let of_clients = of_clients.map_err(|error| TlsError(format!("{file} cannot be used: {error}")))?;
-        Ok(Self { roots, of_clients })
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let unusable = |error| TlsError(format!("{file} cannot be used: {error}"));
+        let of_clients = verifier.clone().build().map_err(unusable)?;
+        let of_clients_or_probes = verifier.allow_unauthenticated().build().map_err(unusable)?;
+        Ok(Self { roots, of_clients, of_clients_or_probes })
     }
 
     /// Checks `chain` as a handshake at the time `at` does, except for its names.

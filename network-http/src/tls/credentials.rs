@@ -1,11 +1,11 @@
 //! What is made from one state of the three files: the settings of both sides, and what others will say of the certificate.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_rustls::rustls::client::{Resumption, verify_server_name};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, StoresServerSessions};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
@@ -33,6 +33,8 @@ pub(super) struct Credentials {
     pub(super) authorities: Authorities,
     pub(super) ends: Vec<CertificateEnd>,
     pub(super) server: Arc<ServerConfig>,
+    /// The same, but the handshake succeeds without a certificate too.
+    pub(super) server_for_probes: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
 }
 
@@ -53,9 +55,11 @@ impl Credentials {
         }
         ParsedCertificate::try_from(&chain[0])
             .map_err(|error| refusal(files, &explain::certificate(&error)))?;
-        let (server, client) = configs(files, &chain, key, &authorities)?;
+        let client = client_config(files, &chain, key.clone_key(), &authorities)?;
+        let server = server_config(files, &chain, key.clone_key(), &authorities.of_clients)?;
+        let server_for_probes = server_config(files, &chain, key, &authorities.of_clients_or_probes)?;
         let ends = ends(files, &chain, &cas);
-        Ok(Self { contents, chain, authorities, ends, server, client })
+        Ok(Self { contents, chain, authorities, ends, server, server_for_probes, client })
     }
 
     /// Checks the certificate as the other side will, if it trusts the same CAs.
@@ -110,33 +114,45 @@ fn ends(
     links.into_iter().filter_map(|(link, end)| Some(CertificateEnd { link, unix_seconds: end? })).collect()
 }
 
-fn configs(
+fn unusable(files: &TlsFiles, error: &Error) -> TlsError {
+    TlsError(format!("{} cannot be used: {error}", files.cert.display()))
+}
+
+fn client_config(
     files: &TlsFiles,
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
     authorities: &Authorities,
-) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
-    let cert = files.cert.display();
-    let unusable = |error: &dyn fmt::Display| TlsError(format!("{cert} cannot be used: {error}"));
+) -> Result<Arc<ClientConfig>, TlsError> {
     let client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| unusable(&error))?
+        .map_err(|error| unusable(files, &error))?
         .with_root_certificates(authorities.roots.clone())
-        .with_client_auth_cert(chain.to_vec(), key.clone_key());
+        .with_client_auth_cert(chain.to_vec(), key);
     let mut client = client.map_err(|error| {
-        TlsError(format!("{} is not the key of the certificate in {cert}: {error}", files.key.display()))
+        let (key, cert) = (files.key.display(), files.cert.display());
+        TlsError(format!("{key} is not the key of the certificate in {cert}: {error}"))
     })?;
     client.resumption = Resumption::disabled();
+    Ok(Arc::new(client))
+}
+
+fn server_config(
+    files: &TlsFiles,
+    chain: &[CertificateDer<'static>],
+    key: PrivateKeyDer<'static>,
+    of_clients: &Arc<dyn ClientCertVerifier>,
+) -> Result<Arc<ServerConfig>, TlsError> {
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| unusable(&error))?
-        .with_client_cert_verifier(authorities.of_clients.clone())
+        .map_err(|error| unusable(files, &error))?
+        .with_client_cert_verifier(of_clients.clone())
         .with_single_cert(chain.to_vec(), key)
-        .map_err(|error| unusable(&error))?;
+        .map_err(|error| unusable(files, &error))?;
     server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(Forgetful);
     server.send_tls13_tickets = 1;
-    Ok((Arc::new(server), Arc::new(client)))
+    Ok(Arc::new(server))
 }
 
 /// The server sends a ticket when it has accepted the client's certificate. The client waits for it (`handshake`). But

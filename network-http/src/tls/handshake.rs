@@ -68,7 +68,9 @@ impl Tls {
             _ => return Err(None),
         }
         let credentials = self.in_use();
-        let accepted = TlsAcceptor::from(credentials.server.clone()).accept(stream).into_fallible().await;
+        let config =
+            if self.probes.is_empty() { &credentials.server } else { &credentials.server_for_probes };
+        let accepted = TlsAcceptor::from(config.clone()).accept(stream).into_fallible().await;
         let stream = accepted.map_err(|(error, stream)| {
             explain::of_tls(&error).map(|_| Rejected { reason: explain::handshake(&error), stream })
         })?;
@@ -140,14 +142,9 @@ impl Tls {
                 at: UnixTime::now(),
             })
         });
-        let shown = self.shown(chain);
+        let own = chain.and_then(|chain| chain.first());
+        let shown = own.map(|own| Shown { certificate: own.clone().into_owned(), names: self.names });
         Connection::encrypted(stream, shown, trust)
-    }
-
-    /// What the other side has shown, as far as it must be compared.
-    fn shown(&self, chain: Option<&[tokio_rustls::rustls::pki_types::CertificateDer<'_>]>) -> Shown {
-        let own = chain.and_then(|chain| chain.first()).filter(|_| self.node_names);
-        Shown(own.map(|certificate| certificate.clone().into_owned()))
     }
 }
 

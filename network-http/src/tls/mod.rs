@@ -7,7 +7,7 @@
 //! - `handshake`: the handshake of each side.
 //! - `stream`: a connection, encrypted or not.
 //! - `plain_text`: who does not use TLS yet.
-//! - `names`: whether a certificate is that of a certain node.
+//! - `names`: whether a certificate is that of a certain node, and which role it has.
 //! - `explain`: what an error of the handshake means, for an operator.
 //!
 //! Only TLS 1.3 is used, and sessions are not resumed. So certificates are checked for every connection, and one that
@@ -41,7 +41,8 @@ pub use expiry::{CertificateEnd, ChainLink};
 use files::Contents;
 pub use files::TlsFiles;
 pub(crate) use handshake::DialError;
-pub(crate) use names::Shown;
+use names::Names;
+pub(crate) use names::{Certified, Shown};
 pub(crate) use plain_text::InPlainText;
 use plain_text::PlainText;
 use renewal::Renewal;
@@ -95,7 +96,9 @@ pub struct TlsError(String);
 pub struct Tls {
     loaded: Arc<Loaded>,
     mode: TlsMode,
-    node_names: bool,
+    names: Names,
+    /// The paths that a server answers without a certificate.
+    probes: Arc<[String]>,
 }
 
 struct Loaded {
@@ -111,7 +114,7 @@ impl fmt::Debug for Tls {
         f.debug_struct("Tls")
             .field("files", &self.loaded.files)
             .field("mode", &self.mode)
-            .field("node_names", &self.node_names)
+            .field("names", &self.names)
             .finish()
     }
 }
@@ -135,7 +138,7 @@ impl Tls {
             open: Arc::default(),
             plain_text: Arc::default(),
         });
-        Self { loaded, mode: TlsMode::default(), node_names: false }
+        Self { loaded, mode: TlsMode::default(), names: Names::Host, probes: Arc::default() }
     }
 
     /// Sets what a node does with plain text.
@@ -149,7 +152,33 @@ impl Tls {
     /// can take part as any node. Set it on all nodes.
     #[must_use]
     pub fn node_names(self) -> Self {
-        Self { node_names: true, ..self }
+        Self { names: self.names.max(Names::NodeIds), ..self }
+    }
+
+    /// Gives each certificate the [role](crate::Role) that its DNS names state. In the cluster `shop`, these are `node-3.shop`,
+    /// `operator.shop`, `client.shop` and `monitor.shop`. The last three may have their holder in front, as in
+    /// `alice.operator.shop`. A certificate without such a name has no role. Without this, every certificate has all rights.
+    ///
+    /// This includes [`node_names`](Self::node_names), and a server with it refuses plain text in every mode. Set it on all nodes.
+    #[must_use]
+    pub fn roles(self) -> Self {
+        Self { names: Names::Roles, ..self }
+    }
+
+    /// Whether [`roles`](Self::roles) is set.
+    pub fn has_roles(&self) -> bool {
+        self.names == Names::Roles
+    }
+
+    /// Lets a server pass `GET` and `HEAD` of these paths to its application although they come in plain text or without a
+    /// certificate, as the probes of Kubernetes do. The connection ends after the answer. `openraft-node` sets this itself.
+    #[must_use]
+    pub fn open_to_probes(self, paths: impl IntoIterator<Item = String>) -> Self {
+        Self { probes: paths.into_iter().collect(), ..self }
+    }
+
+    pub(crate) fn is_open_to_probe(&self, path: &str) -> bool {
+        self.probes.iter().any(|open| open == path)
     }
 
     /// Checks that certificates can be bound to the nodes of this cluster, if [`node_names`](Self::node_names) asks for it.
@@ -157,7 +186,7 @@ impl Tls {
     /// # Errors
     /// If the name of the cluster cannot be a part of a DNS name.
     pub fn check_cluster_name(&self, cluster: &str) -> Result<(), TlsError> {
-        if !self.node_names {
+        if self.names == Names::Host {
             return Ok(());
         }
         names::node_name(&1, cluster).map(drop).map_err(TlsError)

@@ -35,7 +35,7 @@ impl Tls {
     /// now on, [`reload`](Self::reload) also checks that a new certificate names this host, and this node if
     /// [`node_names`](Self::node_names) is set. If the present one does not, this logs a warning. `openraft-node` calls it.
     pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
-        let bound = names::node_name(&id, cluster).ok().filter(|_| self.node_names);
+        let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
         let names = handshake::server_name(address).ok().into_iter().chain(bound);
         self.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::Named)));
     }

@@ -33,13 +33,12 @@ impl Connection {
         Self { stream: Gathering::new(Either::Left(stream)), shown: None, trust: None, round_trip: None }
     }
 
-    pub(super) fn encrypted(stream: TlsStream<TcpStream>, shown: Shown, trust: Option<Trust>) -> Self {
-        Self {
-            stream: Gathering::new(Either::Right(Box::new(stream))),
-            shown: Some(shown),
-            trust,
-            round_trip: None,
-        }
+    pub(super) fn encrypted(
+        stream: TlsStream<TcpStream>,
+        shown: Option<Shown>,
+        trust: Option<Trust>,
+    ) -> Self {
+        Self { stream: Gathering::new(Either::Right(Box::new(stream))), shown, trust, round_trip: None }
     }
 
     pub(super) fn dialled_in(self, round_trip: Duration) -> Self {
@@ -54,7 +53,7 @@ impl Connection {
         }
     }
 
-    /// What the other side has shown of itself; `None` without TLS.
+    /// What the other side has shown of itself; `None` without a certificate.
     pub(crate) fn shown(&self) -> Option<&Shown> {
         self.shown.as_ref()
     }

@@ -1,0 +1,54 @@
+//! The addresses of a server.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::Role;
+
+/// Where a server listens: at the address that its peers know, and perhaps at others, which serve less.
+#[derive(Debug)]
+pub struct Listeners(Vec<(TcpListener, Role)>);
+
+impl Listeners {
+    /// The address for peers. It serves every role.
+    pub fn new(for_peers: TcpListener) -> Self {
+        Self(vec![(for_peers, Role::Node)])
+    }
+
+    /// Adds an address that serves no role above `highest`. The server refuses peers there, unless that is [`Role::Node`]; the
+    /// application finds the limit in [`Visitor::role`](crate::Visitor::role).
+    #[must_use]
+    pub fn and(mut self, listener: TcpListener, highest: Role) -> Self {
+        self.0.push((listener, highest));
+        self
+    }
+
+    /// Two values for the same sockets, so that one server can follow another without a connection being refused in between.
+    ///
+    /// # Errors
+    /// If the process has no file descriptors left.
+    pub fn twice(self) -> io::Result<(Self, Self)> {
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        for (listener, highest) in self.0 {
+            let listener = listener.into_std()?;
+            first.push((TcpListener::from_std(listener.try_clone()?)?, highest));
+            second.push((TcpListener::from_std(listener)?, highest));
+        }
+        Ok((Self(first), Self(second)))
+    }
+
+    /// The next connection, and the highest role that its address serves. Those at the address for peers come first.
+    pub(super) async fn accept(&self) -> io::Result<(TcpStream, Role)> {
+        poll_fn(|cx| {
+            let mut polled = self
+                .0
+                .iter()
+                .map(|(listener, highest)| listener.poll_accept(cx).map_ok(|(stream, _)| (stream, *highest)));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
+    }
+}

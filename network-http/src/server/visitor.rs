@@ -1,0 +1,64 @@
+//! What a connection tells of the program at its other end.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::Role;
+use crate::tls::Certified;
+
+/// The other end of a connection. Each request that the server passes to the application has it among its extensions. It displays
+/// as words for a log: the name in its certificate, and its address.
+#[derive(Clone, Debug)]
+pub struct Visitor(Arc<Seen>);
+
+#[derive(Debug)]
+struct Seen {
+    remote: SocketAddr,
+    address_serves: Role,
+    certified: Option<Certified>,
+    lacks_certificate: bool,
+}
+
+impl Visitor {
+    pub(super) fn new(
+        remote: SocketAddr,
+        address_serves: Role,
+        certified: Option<Certified>,
+        requires_certificate: bool,
+    ) -> Self {
+        let lacks_certificate = requires_certificate && certified.is_none();
+        Self(Arc::new(Seen { remote, address_serves, certified, lacks_certificate }))
+    }
+
+    /// The highest role that both its certificate and the address at which it came allow. A certificate limits it only with
+    /// [`Tls::roles`](crate::Tls::roles). `None` if the certificate names no role, or [is missing](Self::lacks_certificate).
+    pub fn role(&self) -> Option<Role> {
+        let certified = match &self.0.certified {
+            Some(certified) => certified.role?,
+            None if self.0.lacks_certificate => return None,
+            None => Role::Node,
+        };
+        Some(certified.at_most(self.0.address_serves))
+    }
+
+    /// The highest role that is served at the address at which it came.
+    pub fn address_serves(&self) -> Role {
+        self.0.address_serves
+    }
+
+    /// Whether the server requires a certificate, and none was shown. The application sees such a request only for the paths of
+    /// [`Tls::open_to_probes`](crate::Tls::open_to_probes).
+    pub fn lacks_certificate(&self) -> bool {
+        self.0.lacks_certificate
+    }
+}
+
+impl fmt::Display for Visitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0.certified {
+            Some(Certified { name, .. }) => write!(f, "the certificate {name} at {}", self.0.remote),
+            None => self.0.remote.fmt(f),
+        }
+    }
+}
