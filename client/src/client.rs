@@ -65,6 +65,8 @@ pub struct Client<A: Protocol> {
     targets: Arc<Targets>,
     sessions: Arc<Sessions>,
     requires_sessions: bool,
+    /// An address begins with `https://`, and the connections would be in plain text.
+    lacks_tls: bool,
     app: PhantomData<fn() -> A>,
 }
 
@@ -78,6 +80,7 @@ impl<A: Protocol> Clone for Client<A> {
             targets: self.targets.clone(),
             sessions: self.sessions.clone(),
             requires_sessions: self.requires_sessions,
+            lacks_tls: self.lacks_tls,
             app: PhantomData,
         }
     }
@@ -92,16 +95,23 @@ impl<A: Protocol> fmt::Debug for Client<A> {
 impl<A: Protocol> Client<A> {
     /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough. This opens no
     /// connection: the first call does.
+    ///
+    /// An address may be written as `"http://host:port"` or `"https://host:port"`. With the latter, every call fails unless the client
+    /// is given [certificates](Self::tls).
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
+        let given: Vec<String> = addresses.into_iter().map(Into::into).collect();
         Self {
             exchange: Exchange::new(env_of_caller(), dialer.clone(), Connections::Shared),
             connect: dialer,
-            targets: Arc::new(Targets::new(addresses.into_iter().map(Into::into).collect())),
+            targets: Arc::new(Targets::new(
+                given.iter().map(|given| host_and_port(given).to_owned()).collect(),
+            )),
             token: None,
             within: WITHIN,
             sessions: Arc::default(),
             requires_sessions: false,
+            lacks_tls: given.iter().any(|given| after_scheme(given, "https://").is_some()),
             app: PhantomData,
         }
     }
@@ -120,7 +130,8 @@ impl<A: Protocol> Client<A> {
     pub fn through(self, env: Env, connect: Arc<dyn Connect>) -> Self {
         let exchange =
             Exchange::new(env, connect.clone(), Connections::Shared).with_token(self.token.clone());
-        Self { exchange, connect, targets: Arc::new(Targets::new(self.targets.addresses().to_vec())), ..self }
+        let targets = Arc::new(Targets::new(self.targets.addresses().to_vec()));
+        Self { exchange, connect, targets, lacks_tls: false, ..self }
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
@@ -279,6 +290,10 @@ impl<A: Protocol> Client<A> {
         end: Timestamp,
         refused: &mut Option<String>,
     ) -> Result<Bytes, ErrorBody> {
+        if self.lacks_tls {
+            let message = "an address of the client begins with https://: give the client certificates";
+            return Err(ErrorBody::new(Code::Unauthorized, message));
+        }
         let Some(target) = self.targets.current() else {
             return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
         };
@@ -330,6 +345,17 @@ impl<A: Protocol> Client<A> {
     }
 }
 
+fn after_scheme<'a>(address: &'a str, scheme: &str) -> Option<&'a str> {
+    let (begin, rest) = address.split_at_checked(scheme.len())?;
+    begin.eq_ignore_ascii_case(scheme).then_some(rest)
+}
+
+/// The `host:port` of an address that may be written as a URL.
+fn host_and_port(address: &str) -> &str {
+    let rest = after_scheme(address, "https://").or_else(|| after_scheme(address, "http://"));
+    rest.map_or(address, |rest| rest.trim_end_matches('/'))
+}
+
 /// The error in an answer of the node at `target`. `None` if no node has sent it.
 fn refusal(target: &str, answer: &Answer) -> Option<ErrorBody> {
     if answer.requires_tls() {
@@ -363,6 +389,18 @@ mod tests {
         fn apply(&mut self, _: LogId<u64>, _: &()) {}
 
         fn query(&self, _: ()) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_may_be_a_url_and_one_with_https_is_never_reached_in_plain_text() {
+        let client =
+            Client::<Nothing>::connect(["127.0.0.1:0", "http://127.0.0.2:0/", "HTTPS://127.0.0.3:0"]);
+        assert_eq!(client.targets.addresses(), ["127.0.0.1:0", "127.0.0.2:0", "127.0.0.3:0"]);
+        let error = client.write(()).await.unwrap_err();
+        assert!(
+            matches!(&error, WriteError::Refused { reason } if reason.contains("certificates")),
+            "{error}"
+        );
     }
 
     /// Notes when it is asked, and never answers.
