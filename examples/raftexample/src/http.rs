@@ -5,8 +5,8 @@ use openraft_node::api::Effect;
 use openraft_node::axum::Router;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::State;
-use openraft_node::axum::http::header::ALLOW;
-use openraft_node::axum::http::{Method, StatusCode, Uri};
+use openraft_node::axum::http::header::{ALLOW, ORIGIN};
+use openraft_node::axum::http::{HeaderMap, Method, StatusCode, Uri};
 use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::{Consistency, Node, ReadError, WriteError};
 
@@ -62,12 +62,22 @@ pub(crate) fn router(node: Node<Store>) -> Router {
     Router::new().fallback(answer).with_state(node)
 }
 
-async fn answer(State(node): State<Node<Store>>, method: Method, uri: Uri, body: Body) -> Response {
+async fn answer(
+    State(node): State<Node<Store>>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
     let body = match node.raft_node().read_body(body, MAX_BODY_BYTES).await {
         Ok(body) => body,
         Err(error) => return Failure(error.status(), error.to_string()).into_response(),
     };
     let answered = match method {
+        // This program has no pages. A browser would send the `POST` of any other page without asking.
+        Method::POST if headers.contains_key(ORIGIN) => {
+            Err(Failure(StatusCode::FORBIDDEN, "a web page may not add a member".to_owned()))
+        }
         Method::PUT => put(&node, &uri, body).await,
         Method::GET => get(&node, &uri).await,
         Method::POST => add(&node, &uri, &body).await,

@@ -176,11 +176,16 @@ impl Cluster {
 impl Client {
     /// A request on a connection of its own. Nothing, if no complete answer came.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Option<Answer> {
+        self.request_with(method, path, "", body)
+    }
+
+    /// The same with `headers`, each with the end of its line.
+    pub(crate) fn request_with(&self, method: &str, path: &str, headers: &str, body: &str) -> Option<Answer> {
         let mut stream = TcpStream::connect(self.0).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let length = body.len();
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nhost: example\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+            "{method} {path} HTTP/1.1\r\nhost: example\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
         );
         stream.write_all(request.as_bytes()).ok()?;
         let mut answer = String::new();
