@@ -47,6 +47,7 @@
 //! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
 //! - [`client`]: finds the leader, and repeats what may be repeated. [`verdict`] says what an answer means for that.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
+//! - [`input`]: the limit for a file that a command reads whole.
 //! - [`output`], [`progress`], [`spoken`], [`exit`]: how results, progress and errors are printed, and how the program ends.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
@@ -66,6 +67,7 @@ pub mod go_back;
 pub mod groups;
 mod health;
 pub mod http;
+pub mod input;
 pub mod members;
 pub mod options;
 pub mod orders;

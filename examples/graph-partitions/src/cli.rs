@@ -1,13 +1,13 @@
 //! The command line.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use clap::{Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
+use openraft_ctl::input::InputLimit;
 use openraft_ctl::serve::{AccessOptions, Stop, listed_node, start_failure};
 use openraft_node::axum::http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -61,6 +61,8 @@ enum Task {
         /// The file, or - for standard input
         file: PathBuf,
         #[command(flatten)]
+        limit: InputLimit,
+        #[command(flatten)]
         nodes: Nodes,
     },
     /// Prints the edges of a vertex
@@ -105,15 +107,20 @@ enum Task {
         #[arg(long, default_value_t = 1_000)]
         vertices: usize,
         #[command(flatten)]
+        limit: InputLimit,
+        #[command(flatten)]
         nodes: Nodes,
     },
     /// Turns what `apt-cache dumpavail` prints into an edge list, from standard input to standard output
-    Packages,
+    Packages {
+        #[command(flatten)]
+        limit: InputLimit,
+    },
 }
 
 #[derive(clap::Args)]
 struct Nodes {
-    /// Addresses of nodes; the first one that answers is enough
+    /// Addresses of nodes, as `HOST:PORT` or `https://HOST:PORT`; the first one that answers is enough
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7501,127.0.0.1:7502,127.0.0.1:7503")]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -154,7 +161,8 @@ impl Nodes {
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: String) -> Result<T, String> {
         let client = self.client()?;
         let mut last = "name a node".to_owned();
-        for node in &self.nodes {
+        for node in self.access.addresses(&self.nodes).map_err(|failure| failure.to_string())? {
+            let node = node.trim_end_matches('/');
             client.look_up(node).await;
             match client.call(node, method.clone(), &format!("/graph/v1/{path}"), body.clone()).await {
                 Ok(answer) => return Ok(answer),
@@ -208,8 +216,8 @@ async fn run(task: Task) -> Result<(), String> {
                 reason = node.stopped() => Err(reason),
             }
         }
-        Task::Load { file, nodes } => {
-            let text = read(&file)?;
+        Task::Load { file, limit, nodes } => {
+            let text = read(&file, limit)?;
             let (mut rest, mut edges) = (&text[..], 0);
             while !rest.is_empty() {
                 let end = rest.as_bytes().iter().skip(LOAD_BYTES).position(|byte| *byte == b'\n');
@@ -254,9 +262,11 @@ async fn run(task: Task) -> Result<(), String> {
             placed.iter().for_each(|(partition, nodes)| println!("{partition}\t{}", ids(nodes)));
             Ok(())
         }
-        Task::Compare { file, vertices, nodes } => compare(&read(&file)?, vertices, &nodes).await,
-        Task::Packages => {
-            print!("{}", edges::of_packages(&read(Path::new("-"))?));
+        Task::Compare { file, vertices, limit, nodes } => {
+            compare(&read(&file, limit)?, vertices, &nodes).await
+        }
+        Task::Packages { limit } => {
+            print!("{}", edges::of_packages(&read(Path::new("-"), limit)?));
             Ok(())
         }
     }
@@ -297,12 +307,7 @@ fn ids(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn read(file: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let read = match file == Path::new("-") {
-        true => std::io::stdin().read_to_end(&mut bytes).map(drop),
-        false => std::fs::read(file).map(|read| bytes = read),
-    };
-    read.map_err(|error| format!("{}: {error}", file.display()))?;
+fn read(file: &Path, limit: InputLimit) -> Result<String, String> {
+    let bytes = limit.read(file).map_err(|failure| failure.to_string())?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

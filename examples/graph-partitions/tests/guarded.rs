@@ -51,7 +51,9 @@ async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_tok
         }
     };
     tokio::time::timeout(Duration::from_secs(120), loading).await.expect("the edges are never loaded");
-    let compared = run("compare edges", &options).await;
+    let compared =
+        graph(&format!("compare edges --nodes https://{second}/"), &options).current_dir(dir).output();
+    let compared = compared.await.unwrap();
     assert!(compared.status.success(), "{compared:?}");
 
     for (options, words) in [(&options[..3], "token"), (&options[3..], "only TLS")] {

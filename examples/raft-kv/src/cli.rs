@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use openraft_ctl::address::parse_address;
+use openraft_ctl::input::InputLimit;
 use openraft_ctl::options::ClusterOptions;
 use openraft_ctl::serve::{AccessOptions, ClusterList};
 
@@ -216,6 +217,8 @@ pub(crate) struct ImportOptions {
     /// How many writes are under way at the same time.
     #[arg(long, default_value_t = 64, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=4096))]
     pub(crate) in_flight: usize,
+    #[command(flatten)]
+    pub(crate) limit: InputLimit,
     /// The file to read; `-` is standard input. It is read to its end before the first write.
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,

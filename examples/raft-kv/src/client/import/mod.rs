@@ -10,7 +10,6 @@ mod pace;
 mod progress;
 
 use std::collections::btree_map;
-use std::io::Read;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ const LAST_WRITES: Duration = Duration::from_secs(1);
 
 /// Reads the input and writes all of it.
 pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
-    let input = read_input(&options)?;
+    let input = options.limit.read(&options.file)?;
     // The JSON parser notices truncated input itself.
     let ends = input.last().is_none_or(|last| b"\n\r\0}]".contains(last));
     let Input { pairs, mut notes } = input::read(input, options.format)
@@ -51,18 +50,6 @@ pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
     let result = write_all(options.cluster.client()?, pairs, options.in_flight, &run).await;
     let shown = progress::show_end(&run, options.output);
     result.and(shown)
-}
-
-fn read_input(options: &ImportOptions) -> Result<Vec<u8>, Failure> {
-    if options.file.as_os_str() == "-" {
-        let mut input = Vec::new();
-        std::io::stdin()
-            .read_to_end(&mut input)
-            .map_err(|e| Failure::error(format!("standard input cannot be read: {e}")))?;
-        return Ok(input);
-    }
-    std::fs::read(&options.file)
-        .map_err(|e| Failure::error(format!("{} cannot be read: {e}", options.file.display())))
 }
 
 async fn write_all(client: Client, pairs: Pairs, in_flight: usize, run: &Arc<Run>) -> Result<(), Failure> {
