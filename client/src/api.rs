@@ -13,6 +13,8 @@ pub const HEALTH_PATH: &str = "/node/v1/health";
 pub const READY_PATH: &str = "/node/v1/ready";
 /// The groups of a node.
 pub const GROUPS_PATH: &str = "/node/v1/groups";
+/// The status of every member.
+pub const CLUSTER_PATH: &str = "/node/v1/cluster";
 /// The state of the groups of all members.
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
 /// A member: this path, then the id of the node.
@@ -38,6 +40,9 @@ pub const POSTCARD: &str = "application/octet-stream";
 pub const LEADER_HEADER: &str = "openraft-leader";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
+/// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status then has no
+/// `leader_address`, because the client may be unable to reach that.
+pub const AT_OTHER_ADDRESS: &str = "at_other_address";
 /// What the answer to a request without the token says in the header `WWW-Authenticate`.
 pub const TOKEN_CHALLENGE: &str = "Bearer realm=\"openraft\"";
 
@@ -66,7 +71,7 @@ pub enum Code {
     UnknownRoute,
     /// The path does not take this method.
     MethodNotAllowed,
-    /// The request lacks the node's token.
+    /// The request lacks the node's token (401), or its sender may not do this (403).
     Unauthorized,
     /// Path, query string or body are not understood.
     BadQuery,

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use http::Method;
 use openraft_client::shared::Targets;
 use openraft_client::shared::attempts::{Sent, has_time};
@@ -278,6 +278,9 @@ impl Client {
     /// If the leader is not known, asks all endpoints at once, and takes the first answer that names one. A leader that has just
     /// failed may still name itself, because it is cut off from the other nodes. It is believed only if no other node names a
     /// leader.
+    ///
+    /// At its address for clients, a node names only the id of the leader. Then the client takes the endpoint that leads, or else one
+    /// that knows a leader, and passes requests on.
     async fn look_for_leader(&self) {
         let env = self.http.env();
         let arrived = env.now();
@@ -291,16 +294,23 @@ impl Client {
         let mut answers: FuturesUnordered<_> = self
             .endpoints()
             .iter()
-            .map(|endpoint| self.http.call(endpoint, &call, STATUS_TIMEOUT.min(self.timeout / 2)))
+            .map(|endpoint| {
+                let answer = self.http.call(endpoint, &call, STATUS_TIMEOUT.min(self.timeout / 2));
+                answer.map(move |answer| (endpoint, answer))
+            })
             .collect();
         let doubted = self.targets.doubted();
         let mut found = None;
-        while let Some(answer) = answers.next().await {
+        while let Some((endpoint, answer)) = answers.next().await {
             let named = answer.ok().and_then(|answer| serde_json::from_slice::<Named>(&answer.body).ok());
-            let Some(Named { id, leader, leader_address: Some(address) }) = named else { continue };
-            let is_doubted = leader == Some(id) && Some(&address) == doubted.as_ref();
-            found = Some(address);
-            if !is_doubted {
+            let Some(Named { id, leader: Some(leader), leader_address }) = named else { continue };
+            let passes_on = leader_address.is_none() && leader != id;
+            let address = leader_address.unwrap_or_else(|| endpoint.clone());
+            let is_doubted = leader == id && Some(&address) == doubted.as_ref();
+            if !is_doubted || found.is_none() {
+                found = Some(address);
+            }
+            if !is_doubted && !passes_on {
                 break;
             }
         }

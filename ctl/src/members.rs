@@ -1,7 +1,8 @@
 //! `member add`, `remove`, `promote` and `list`.
 
 use http::Method;
-use openraft_node::{MemberStatus, MembersAnswer, NodeStatus};
+use openraft_node::api::{AT_OTHER_ADDRESS, CLUSTER_PATH};
+use openraft_node::{FoundNode, MemberStatus, MembersAnswer, NodeStatus};
 use serde::Serialize;
 
 use crate::client::{Answered, CallError, Client, Repeat};
@@ -119,11 +120,22 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     if status.leader == Some(status.id) {
         return Ok(status);
     }
+    if let Some(leader) = leader_behind(client, &status).await {
+        return Ok(leader);
+    }
     Err(Failure::error(format!(
         "no leader is known; node {} waits {}",
         status.id,
         status.waiting_for.join("; ")
     )))
+}
+
+/// The status of the leader that `status` names without an address, as a node does at its address for clients. A node asks for it.
+pub(crate) async fn leader_behind(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
+    let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
+    let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
+    let found: Vec<FoundNode> = serde_json::from_slice(&answered.answer.body).ok()?;
+    found.into_iter().find(|node| node.id == leader)?.status.filter(|status| status.leader == Some(leader))
 }
 
 /// Asks the node for its identity, and asks the cluster to admit it.
@@ -144,6 +156,8 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
         )));
     }
     let (id, store_id) = (new.id, &new.store_id);
+    // Other nodes are not served at its address for clients.
+    let address = if new.details.contains_key(AT_OTHER_ADDRESS) { new.address.as_str() } else { address };
     let path = format!("{MEMBERS_PATH}{id}?address={address}&store_id={store_id}&learner={learner}");
     Ok((id, change(client, Method::PUT, path).await?))
 }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::client::{CallError, Client};
 use crate::exit::Failure;
 use crate::http::Call;
+use crate::members::leader_behind;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::status::{answering, is_of_an_earlier_release, node_status, one_cluster};
@@ -98,6 +99,10 @@ async fn until_member(client: &Client, id: u64) {
         let mut asked = node_status(client, endpoint).await.1;
         if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
             asked = node_status(client, leader).await.1;
+        } else if let Ok(status) = &asked
+            && let Some(leader) = leader_behind(client, status).await
+        {
+            asked = Ok(leader);
         }
         let members = asked.map(|status| status.members).unwrap_or_default();
         if members.iter().any(|member| member.id == id && member.matched_index.is_some()) {
