@@ -28,7 +28,7 @@
 //! ```
 //!
 //! - [`ClusterList`]: the nodes that form a cluster.
-//! - [`AccessOptions`], [`NodeAccess`]: certificates and token.
+//! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
 //! - [`Stop`]: the signals that end the program.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
 

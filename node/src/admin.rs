@@ -11,17 +11,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_client::api::Code;
+use openraft_client::api::{AT_OTHER_ADDRESS, Code};
 use openraft_engine::{BasicNode, ClusterVersion, MembershipChange, NewNode, StoreId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::access::may_name_peers;
 use crate::census::CENSUS_WITHIN;
 use crate::raft_node::WeakNode;
+use crate::routes::needing;
 use crate::status::{FoundNode, MemberStatus, NodeStatus, members};
 use crate::{
     BackupError, Consistency, GroupInfo, GroupsHealth, NodeTypeConfig, PROMETHEUS, RaftNode, ReadError,
-    Removal, Replacement, WriteError, check,
+    Removal, Replacement, Role, WriteError, check,
 };
 
 /// What kind of error it is. Programs decide by this, people read the message.
@@ -33,7 +35,7 @@ pub enum AdminErrorCode {
     UnknownRoute,
     /// The path does not take this method.
     MethodNotAllowed,
-    /// The request lacks the node's token. Nothing was done.
+    /// The request lacks the node's token, or its sender may not do this. Nothing was done.
     Unauthorized,
     /// Path or query string are not understood.
     BadQuery,
@@ -174,18 +176,22 @@ impl<C: NodeTypeConfig> Held<C> {
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The node serves
-    /// them under `/node/v1`. Use this to serve them under another path too. They have no fallbacks, and do not keep
+    /// them under `/node/v1`. Use this to serve them under another path too: with `routes_for` and [`Role::Monitor`], since each checks
+    /// the role that it needs itself. On a server of your own, they check no credentials. They have no fallbacks, and do not keep
     /// the node alive.
     pub fn admin_routes(&self) -> Router {
-        Router::new()
+        let reading = Router::new()
             .route("/status", get(status::<C>))
             .route("/members", get(list::<C>))
             .route("/groups", get(groups::<C>))
-            .route("/groups/{group}/discard", post(discard::<C>))
             .route("/cluster", get(cluster::<C>))
             .route("/cluster/groups", get(groups_health::<C>))
             .route("/ui", get(page))
             .route("/metrics", get(metrics::<C>))
+            .route("/health", get(health))
+            .route("/ready", get(ready::<C>));
+        let orders = Router::new()
+            .route("/groups/{group}/discard", post(discard::<C>))
             .route("/members/{id}", put(add::<C>).delete(remove::<C>))
             .route("/members/{id}/promote", post(promote::<C>))
             .route("/members/{id}/replace", post(replace::<C>))
@@ -193,10 +199,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             .route("/raise-version", post(raise_version::<C>))
             .route("/require-token", post(require_token::<C>).delete(require_token::<C>))
             .route("/snapshot", post(snapshot::<C>))
-            .route("/backup", get(backup::<C>))
-            .route("/health", get(health))
-            .route("/ready", get(ready::<C>))
-            .with_state(Held(self.downgrade()))
+            .route("/backup", get(backup::<C>));
+        let guarded = |role, routes: Router<Held<C>>| {
+            needing(role, &self.host().gate, routes.with_state(Held(self.downgrade())))
+        };
+        guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
     }
 
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
@@ -239,7 +246,12 @@ pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
 }
 
 async fn status<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<NodeStatus>, AdminError> {
-    Ok(Json(held.node()?.status()))
+    let mut status = held.node()?.status();
+    if !may_name_peers() {
+        status.leader_address = None;
+        status.details.insert(AT_OTHER_ADDRESS.to_owned(), true.into());
+    }
+    Ok(Json(status))
 }
 
 async fn list<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Json<Vec<MemberStatus>>, AdminError> {

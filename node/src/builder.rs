@@ -19,19 +19,17 @@ use openraft_storage_sled::{SledOptions, SledStore};
 use serde_json::{Map, Value};
 use tokio::net::TcpListener;
 
-use self::early::OwnPaths;
+use crate::access::ProbePaths;
 use crate::groups::States;
 use crate::machine::{AppMachine, SharedApp};
 use crate::parts::NodeNetwork;
+#[cfg(feature = "routes")]
+use crate::routes::{Make, Routes};
 use crate::status::{Details, DiskCounters};
-use crate::{App, Node, NodeTypeConfig, NodeTypes, RaftNode, StartError, Token};
+use crate::{App, Node, NodeTypeConfig, NodeTypes, RaftNode, Role, StartError, Token};
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;
-
-/// Creates the application's routes when the node has started.
-#[cfg(feature = "routes")]
-type Routes<C> = Box<dyn FnOnce(&RaftNode<C>) -> Router + Send>;
 
 /// Describes a node and starts it. Made by [`Node::builder`], [`Node::builder_on`] or [`RaftNode::builder`]; `M` is what
 /// the state machine comes from.
@@ -44,6 +42,8 @@ pub struct NodeBuilder<C: NodeTypeConfig, M> {
 struct Settings<C: NodeTypeConfig> {
     listen: Option<String>,
     listener: Option<TcpListener>,
+    /// Further addresses, each with the highest role that it serves.
+    listen_also: Vec<(String, Role)>,
     advertise: Option<String>,
     cluster: Vec<(u64, BasicNode)>,
     join: Vec<BasicNode>,
@@ -60,11 +60,10 @@ struct Settings<C: NodeTypeConfig> {
     snapshots: SnapshotLimits,
     env: Option<Env>,
     #[cfg(feature = "routes")]
-    routes: Option<Routes<C>>,
-    #[cfg(feature = "routes")]
-    clients: Option<Routes<C>>,
+    routes: Routes<C>,
     details: Details,
-    own_paths: OwnPaths,
+    probes: ProbePaths,
+    trusted_origins: Vec<String>,
 }
 
 /// The state machine is an [`App`], on sled or on an author's own store.
@@ -115,6 +114,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         let settings = Settings {
             listen: None,
             listener: None,
+            listen_also: Vec::new(),
             advertise: None,
             cluster: Vec::new(),
             join: Vec::new(),
@@ -131,11 +131,10 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
             snapshots: SnapshotLimits::default(),
             env: None,
             #[cfg(feature = "routes")]
-            routes: None,
-            #[cfg(feature = "routes")]
-            clients: None,
+            routes: Routes::new(),
             details: Arc::new(Map::new),
-            own_paths: OwnPaths::default(),
+            probes: ProbePaths::default(),
+            trusted_origins: Vec::new(),
         };
         Self { settings, machine }
     }
@@ -166,6 +165,28 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// Where to listen, `host:port`, for peers and clients. Default: the node's own address in the list.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.settings.listen = Some(address.into());
+        self
+    }
+
+    /// Also listens at `address`, `host:port`, for clients, operators and monitors, but not for other nodes. A firewall can then keep
+    /// all but the nodes from the [first address](Self::listen), which still serves everything. Here, a node names no leader's address,
+    /// and passes writes on instead.
+    pub fn listen_clients(mut self, address: impl Into<String>) -> Self {
+        self.settings.listen_also.push((address.into(), Role::Operator));
+        self
+    }
+
+    /// Also listens at `address`, `host:port`, only for what a [monitor](Role::Monitor) may do: metrics, status and probes. The
+    /// node requires the same credentials there.
+    pub fn listen_metrics(mut self, address: impl Into<String>) -> Self {
+        self.settings.listen_also.push((address.into(), Role::Monitor));
+        self
+    }
+
+    /// Lets web pages of `origin`, such as `https://desk.example`, send changes to the library's routes and to those of `routes_for`.
+    /// By default, only the node's own pages and programs that are no browsers may.
+    pub fn trust_origin(mut self, origin: impl Into<String>) -> Self {
+        self.settings.trusted_origins.push(origin.into());
         self
     }
 
@@ -240,10 +261,17 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Names the paths at which the application's routes say what `/node/v1/health` and `/node/v1/status` say. While a start waits
-    /// for the snapshot of another member, those routes do not exist yet, and the node answers 503 to all paths but these four.
-    pub fn probe_paths(mut self, health: impl Into<String>, status: impl Into<String>) -> Self {
-        self.settings.own_paths = OwnPaths { health: health.into(), status: status.into() };
+    /// Names the paths at which the application's routes say what `health`, `ready` and `status` of the admin routes say. The node
+    /// answers the first two itself if a request has no credentials. It answers all three while a start waits for the snapshot of
+    /// another member, because the application's routes do not exist yet.
+    pub fn probe_paths(
+        mut self,
+        health: impl Into<String>,
+        ready: impl Into<String>,
+        status: impl Into<String>,
+    ) -> Self {
+        self.settings.probes =
+            ProbePaths { health: health.into(), ready: ready.into(), status: status.into() };
         self
     }
 
@@ -328,12 +356,36 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
     /// you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
-    /// waits long should end when the node is [closing](RaftNode::closing).
+    /// waits long should end when the node is [closing](RaftNode::closing). They need the role [`Role::Client`];
+    /// `routes_for` adds routes that need another one.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
-        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
-        self.settings.routes = Some(Box::new(move |node| routes(Node::of(node.clone(), state, states))));
+        self.settings.routes.application = Some(self.make(routes));
         self
+    }
+
+    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web pages of
+    /// [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged. A method of a path may be in only
+    /// one call, and only one may have a fallback.
+    ///
+    /// ```no_run
+    /// # use openraft_node::axum::{Router, routing::post};
+    /// # use openraft_node::{App, NodeBuilder, NodeTypes, OfApp, Role};
+    /// # fn add<A: App>(builder: NodeBuilder<NodeTypes<A>, OfApp<A>>) {
+    /// let builder = builder.routes_for(Role::Operator, |_| Router::new().route("/compact", post(async || "done")));
+    /// # }
+    /// ```
+    #[cfg(feature = "routes")]
+    pub fn routes_for(mut self, role: Role, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
+        let make = self.make(routes);
+        self.settings.routes.by_role.push((role, make));
+        self
+    }
+
+    #[cfg(feature = "routes")]
+    fn make(&self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Make<NodeTypes<A>> {
+        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        Box::new(move |node| routes(Node::of(node.clone(), state, states)))
     }
 
     /// Lets every [`Client`](crate::Client) that reaches the node's port write commands and read from the application, unless the
@@ -345,7 +397,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         A::Answer: serde::Serialize,
     {
         let state = self.machine.state.clone();
-        self.settings.clients = Some(Box::new(move |node| crate::clients::router(node, state)));
+        self.settings.routes.clients = Some(Box::new(move |node| crate::clients::router(node, state)));
         self
     }
 
@@ -417,10 +469,24 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
     /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
-    /// waits long should end when the node is [closing](RaftNode::closing).
+    /// waits long should end when the node is [closing](RaftNode::closing). They need the role [`Role::Client`];
+    /// `routes_for` adds routes that need another one.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
-        self.settings.routes = Some(Box::new(|node| routes(node.clone())));
+        self.settings.routes.application = Some(Box::new(|node| routes(node.clone())));
+        self
+    }
+
+    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web pages of
+    /// [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged. A method of a path may be in only
+    /// one call, and only one may have a fallback.
+    #[cfg(feature = "routes")]
+    pub fn routes_for(
+        mut self,
+        role: Role,
+        routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static,
+    ) -> Self {
+        self.settings.routes.by_role.push((role, Box::new(|node| routes(node.clone()))));
         self
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use openraft_adapters::Env;
 use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
 use openraft_client::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request};
@@ -148,7 +148,12 @@ fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
             Effect::NotTaken,
             format!("the leader {target} accepts only TLS connections, and this node connects in plain text"),
         ),
-        // The next leader may have this node's token.
+        // The next leader may give this node its role, or have its token.
+        Some(ErrorBody { code: Code::Unauthorized, message, .. })
+            if answer.status == StatusCode::FORBIDDEN =>
+        {
+            (Effect::NotTaken, format!("the leader {target} refuses the requests of this node: {message}"))
+        }
         Some(ErrorBody { code: Code::Unauthorized, .. }) => (
             Effect::NotTaken,
             format!("the leader {target} refuses the requests of this node: both need the same token"),

@@ -10,6 +10,7 @@ use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
 use tokio::sync::{oneshot, watch};
 
 use crate::NodeTypeConfig;
+use crate::access::Gate;
 use crate::bodies::Room;
 use crate::dials::Dials;
 use crate::forward::Forwarder;
@@ -42,6 +43,8 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     pub(crate) forwarder: Forwarder,
     /// Who could connect to whom.
     pub(crate) dials: Dials,
+    /// Who may do what.
+    pub(crate) gate: Arc<Gate>,
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: Room,
     pub(crate) rejoining: Arc<Rejoining>,

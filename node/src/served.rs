@@ -2,23 +2,23 @@
 //! Every other request goes to the routes for clients, or to [`Bare`] in a build without them.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, FutureExt, MapOk, TryFutureExt};
-use http_body_util::{BodyExt, Either, Full, Limited};
+use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use openraft_adapters::Env;
-use openraft_client::api::{Code, ErrorBody, POSTCARD, TOKEN_CHALLENGE};
+use openraft_client::api::{APP_PATH, Code, ErrorBody, POSTCARD};
 use openraft_core::Raft;
 use openraft_engine::ClusterId;
 use serde::Serialize;
-use tokio::time::timeout;
 use tower_service::Service;
 
+use crate::access::{Admitted, AtAddress, Caller, Denied, Gate, Probe, at_address};
 use crate::deadline::{Deadline, InTime, in_time};
 use crate::dials::DIALS_PATH;
 use crate::forward::{Address, GROUP_QUERY, MAX_ADDRESS_BYTES, ORDER_PATH};
@@ -27,48 +27,46 @@ use crate::host::Host;
 use crate::order::{ORDER_OVERHEAD_BYTES, Order, Outcome, carry_out};
 use crate::raft_node::WeakNode;
 use crate::rejoining::REJOIN_PATH;
-use crate::{BodyError, NodeTypeConfig, RaftNode, Token, values};
+use crate::{BodyError, Config, NodeTypeConfig, RaftNode, Role, values};
 
 /// The largest order besides a write: a change of the members.
 const MAX_CHANGE_BYTES: usize = 64 * 1024;
 
-/// How long the rest of a refused request is read.
-const REST_WITHIN: Duration = Duration::from_secs(2);
+/// The paths that only other nodes use. They need the role node.
+const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH];
 
-/// Checks the token, if the node has one. Handles the orders of other nodes, and passes all other requests to `rest`.
+/// The largest order that is read, with its address, in bytes.
+pub(crate) fn largest_order(config: &Config) -> usize {
+    let proposal = usize::try_from(config.max_proposal_bytes).unwrap_or(usize::MAX);
+    proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
+}
+
+/// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests to `rest`.
 /// It does not keep the node alive.
 pub(crate) struct Served<C: NodeTypeConfig, S> {
     node: WeakNode<C>,
-    env: Env,
-    /// The largest order that is read, with its address.
-    largest: usize,
-    token: Option<Token>,
+    gate: Arc<Gate>,
     rest: S,
 }
 
 impl<C: NodeTypeConfig, S> Served<C, S> {
-    pub(crate) fn new(node: &RaftNode<C>, token: Option<Token>, rest: S) -> Self {
-        let proposal = usize::try_from(node.config().max_proposal_bytes).unwrap_or(usize::MAX);
-        let largest = proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES);
-        Self {
-            node: node.downgrade(),
-            env: node.host().env.clone(),
-            largest: largest.saturating_add(MAX_ADDRESS_BYTES),
-            token,
-            rest,
-        }
+    pub(crate) fn new(node: &RaftNode<C>, rest: S) -> Self {
+        Self { node: node.downgrade(), gate: node.host().gate.clone(), rest }
+    }
+
+    fn refuse(
+        &self,
+        denied: Denied,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'static, Response<Full<Bytes>>> {
+        let gate = self.gate.clone();
+        async move { gate.read_rest(request.into_body()).map(|()| denied.answer()).await }.boxed()
     }
 }
 
 impl<C: NodeTypeConfig, S: Clone> Clone for Served<C, S> {
     fn clone(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            env: self.env.clone(),
-            largest: self.largest,
-            token: self.token.clone(),
-            rest: self.rest.clone(),
-        }
+        Self { node: self.node.clone(), gate: self.gate.clone(), rest: self.rest.clone() }
     }
 }
 
@@ -83,46 +81,48 @@ where
     type Error = Infallible;
     type Future = future::Either<
         BoxFuture<'static, Result<Answer<B>, Infallible>>,
-        MapOk<InTime<S::Future>, fn(Response<B>) -> Answer<B>>,
+        MapOk<InTime<AtAddress<S::Future>>, fn(Response<B>) -> Answer<B>>,
     >;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.rest.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        if self.token.as_ref().is_some_and(|token| !token.is_in(request.headers())) {
-            let answer = refuse(request.into_body(), self.largest);
+    fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
+        let here = |answer: BoxFuture<'static, Response<Full<Bytes>>>| -> Self::Future {
             future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
+        };
+        let caller = match self.gate.admit(&request) {
+            Ok(Admitted::Caller(caller)) => caller,
+            Ok(Admitted::Probe(probe)) => return here(answer_probe(self.node.clone(), probe).boxed()),
+            Err(denied) => return here(self.refuse(denied, request)),
+        };
+        request.extensions_mut().insert(caller.clone());
+        // The other routes are behind checks of their own.
+        let needed = match request.uri().path() {
+            path if FOR_NODES.contains(&path) => Some(Role::Node),
+            path => path.starts_with(APP_PATH).then_some(Role::Client),
+        };
+        if let Some(Err(denied)) = needed.map(|needed| self.gate.permit(&request, needed)) {
+            here(self.refuse(denied, request))
         } else if request.uri().path() == ORDER_PATH {
-            let answer = take_order(self.node.clone(), self.largest, request);
-            future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
-        } else if [DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH].contains(&request.uri().path()) {
-            let answer = answer_member(self.node.clone(), request);
-            future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
+            here(take_order(self.node.clone(), self.gate.largest, caller, request).boxed())
+        } else if needed == Some(Role::Node) {
+            here(answer_member(self.node.clone(), request).boxed())
         } else {
-            let answer = in_time(Deadline::of(request.headers(), &self.env), self.rest.call(request));
-            future::Either::Right(answer.map_ok(|answer| answer.map(Either::Right)))
+            let deadline = Deadline::of(request.headers(), &self.gate.env);
+            let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));
+            future::Either::Right(in_time(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
         }
     }
 }
 
-/// Reads up to `largest` bytes of a request that is refused. If the connection closed with a part unread, the client might not get
-/// the answer.
-pub(crate) async fn read_rest(body: Incoming, largest: usize) {
-    let mut body = Limited::new(body, largest);
-    let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-    let _ = timeout(REST_WITHIN, rest).await;
-}
-
-/// Refuses a request without the token.
-pub(crate) async fn refuse(body: Incoming, largest: usize) -> Response<Full<Bytes>> {
-    read_rest(body, largest).await;
-    let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; a command \
-                   line sends the one in --token-file";
-    let mut answer = refusal(Code::Unauthorized, message);
-    answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(TOKEN_CHALLENGE));
-    answer
+/// Answers a probe that has no credentials.
+async fn answer_probe<C: NodeTypeConfig>(node: WeakNode<C>, probe: Probe) -> Response<Full<Bytes>> {
+    match node.upgrade() {
+        Some(node) if probe == Probe::Ready => probe.answer(node.check_ready().await.is_ok()),
+        _ => probe.answer(false),
+    }
 }
 
 /// An error in the form of all errors of a node. By this form, the receiver knows that no proxy has sent it.
@@ -183,6 +183,7 @@ fn unread(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
 async fn take_order<C: NodeTypeConfig>(
     node: WeakNode<C>,
     largest: usize,
+    caller: Caller,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     if request.method() != Method::POST {
@@ -191,7 +192,7 @@ async fn take_order<C: NodeTypeConfig>(
     let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
     let outcome = match node.upgrade() {
         Some(node) => match node.read_body(request.into_body(), largest as u64).await {
-            Ok(body) => in_group(&node, group, &body).await,
+            Ok(body) => in_group(&node, group, &caller, &body).await,
             // As an outcome, because followers of all releases understand that.
             Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
             Err(error @ BodyError::TooLarge { .. }) => {
@@ -209,11 +210,16 @@ async fn take_order<C: NodeTypeConfig>(
 }
 
 /// Passes the order in `body` to the replica of `group`, or of the node's own group.
-async fn in_group<C: NodeTypeConfig>(node: &RaftNode<C>, group: Option<String>, body: &[u8]) -> Outcome {
+async fn in_group<C: NodeTypeConfig>(
+    node: &RaftNode<C>,
+    group: Option<String>,
+    caller: &Caller,
+    body: &[u8],
+) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-        None => judge(node.host(), node.raft(), node.replica.cluster_id(), body).await,
+        None => judge(node.host(), node.raft(), node.replica.cluster_id(), caller, body).await,
         Some(Ok(group)) => match node.groups().and_then(|groups| groups.replica(group)) {
-            Some(replica) => judge(node.host(), &replica.raft, replica.group_id, body).await,
+            Some(replica) => judge(node.host(), &replica.raft, replica.group_id, caller, body).await,
             None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
         },
         Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
@@ -226,6 +232,7 @@ async fn judge<C: NodeTypeConfig>(
     host: &Host<C>,
     raft: &Raft<C>,
     cluster_id: Option<ClusterId>,
+    caller: &Caller,
     body: &[u8],
 ) -> Outcome {
     let not_understood = |cause: String| Outcome::Refused(values::foreign_command::<C::D>(&cause));
@@ -246,6 +253,12 @@ async fn judge<C: NodeTypeConfig>(
     }
     match values::decode::<Order<C::D>>(order) {
         Ok(order) => {
+            if !matches!(
+                order,
+                Order::Write(_) | Order::WriteInSession(..) | Order::OpenSession(_) | Order::IsRemoved(_)
+            ) {
+                tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
+            }
             let within = Duration::from_millis(address.within_ms);
             carry_out(raft, host, order, within).await
         }

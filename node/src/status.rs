@@ -494,11 +494,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         missing.collect()
     }
 
-    /// Where the leader is found, if it is known and is another node.
+    /// Where the leader is found, if it is known and is another node. `None` in a route that answers a request at the
+    /// [address for clients](crate::NodeBuilder::listen_clients): that client may be unable to reach the leader there.
     pub fn leader_elsewhere(&self) -> Option<String> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
-        let leader = metrics.current_leader.filter(|id| *id != metrics.id)?;
+        let leader =
+            metrics.current_leader.filter(|id| *id != metrics.id && crate::access::may_name_peers())?;
         address_of(&metrics, leader)
     }
 

@@ -1,4 +1,4 @@
-//! The options for certificates and token of a node.
+//! The options that say who may use a node: certificates, token, further addresses and web pages.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ enum Mode {
     Require,
 }
 
-/// The options of a node for certificates and token.
+/// The options that say who may use a node.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessOptions {
     /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed. FILE has the
@@ -46,12 +46,26 @@ pub struct AccessOptions {
     /// of the cluster.
     #[arg(long, requires = "tls_cert")]
     tls_node_names: bool,
+    /// Give each certificate only the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or monitor.NAME. This
+    /// includes --tls-node-names. docs/access.md says what each role may do.
+    #[arg(long, requires = "tls_cert")]
+    tls_roles: bool,
     /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all nodes the same file.
     /// docs/tokens.md explains it.
     ///
     /// A changed file is used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Also listen here, for clients, operators and monitors, but not for other nodes. A firewall can then keep all but the nodes
+    /// from the first address.
+    #[arg(long, value_name = "HOST:PORT")]
+    listen_clients: Option<String>,
+    /// Also listen here, only for metrics, status and probes.
+    #[arg(long, value_name = "HOST:PORT")]
+    listen_metrics: Option<String>,
+    /// Let web pages of this origin give orders, as in `https://desk.example`. May be given more than once.
+    #[arg(long, value_name = "ORIGIN")]
+    trust_origin: Vec<String>,
 }
 
 impl AccessOptions {
@@ -67,7 +81,8 @@ impl AccessOptions {
         };
         let tls = tls(&self.tls_cert, &self.tls_key, &self.tls_ca)?.map(|tls| tls.mode(mode));
         let tls = if self.tls_node_names { tls.map(Tls::node_names) } else { tls };
-        Ok(NodeAccess { own: Access { tls, token: token(&self.token_file)? } })
+        let tls = if self.tls_roles { tls.map(Tls::roles) } else { tls };
+        Ok(NodeAccess { own: Access { tls, token: token(&self.token_file)? }, options: self.clone() })
     }
 
     /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does not take them
@@ -93,10 +108,11 @@ impl AccessOptions {
     }
 }
 
-/// The certificates and the token of a node. The default has neither.
+/// The certificates, the token and the further addresses of a node. The default has none.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAccess {
     own: Access,
+    options: AccessOptions,
 }
 
 impl NodeAccess {
@@ -109,7 +125,13 @@ impl NodeAccess {
         if let Some(token) = &self.own.token {
             builder = builder.token(token.clone());
         }
-        builder
+        if let Some(address) = &self.options.listen_clients {
+            builder = builder.listen_clients(address);
+        }
+        if let Some(address) = &self.options.listen_metrics {
+            builder = builder.listen_metrics(address);
+        }
+        self.options.trust_origin.iter().fold(builder, NodeBuilder::trust_origin)
     }
 
     /// What the node shows when the application asks other nodes.

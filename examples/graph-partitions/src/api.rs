@@ -11,7 +11,7 @@ use openraft_node::axum::http::{self, StatusCode};
 use openraft_node::axum::middleware::map_request_with_state;
 use openraft_node::axum::routing::{get, post};
 use openraft_node::axum::{Json, Router};
-use openraft_node::{Node, StartError};
+use openraft_node::{Node, Role, StartError};
 use serde::{Deserialize, Serialize};
 
 use crate::database::Database;
@@ -164,16 +164,24 @@ async fn with_whole_body(
     }
 }
 
-fn router(node: Node<State>, client: Client) -> Router {
-    let routes = Router::new()
+/// The routes by the role that they need.
+fn routes() -> [(Role, Router<Database>); 4] {
+    let data = Router::new()
         .route("/load", post(load))
         .route("/neighbours", get(neighbours))
         .route("/reach", get(reach))
         .route("/degrees", get(degrees))
-        .route("/properties", get(properties).put(describe))
-        .route("/partitions", get(partitions))
-        .route("/rebalance", post(rebalance))
-        .route("/partitions/{partition}", post(of_partition))
+        .route("/properties", get(properties).put(describe));
+    [
+        (Role::Monitor, Router::new().route("/partitions", get(partitions))),
+        (Role::Client, data),
+        (Role::Operator, Router::new().route("/rebalance", post(rebalance))),
+        (Role::Node, Router::new().route("/partitions/{partition}", post(of_partition))),
+    ]
+}
+
+fn router(routes: Router<Database>, node: Node<State>, client: Client) -> Router {
+    let routes = routes
         .layer(DefaultBodyLimit::disable())
         .layer(map_request_with_state(node.clone(), with_whole_body))
         .with_state(Database { node, client });
@@ -211,8 +219,11 @@ pub(crate) async fn serve_guarded(
     access: &NodeAccess,
 ) -> Result<Served, StartError> {
     let client = Client::new(access.as_client());
-    let mut node =
-        access.guard(Node::<State>::builder(id, dir).name("graph").routes(|node| router(node, client)));
+    let mut node = access.guard(Node::<State>::builder(id, dir).name("graph"));
+    for (role, routes) in routes() {
+        let client = client.clone();
+        node = node.routes_for(role, |node| router(routes, node, client));
+    }
     node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
     if let Some(listen) = listen {
         node = node.listen(listen);

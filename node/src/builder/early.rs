@@ -13,32 +13,22 @@ use hyper::{Method, Request, Response};
 use openraft_adapters::{
     FormReply, FormRequest, FormationServer, IdentityStore, JoinReply, JoinRequest, JoinServer,
 };
-use openraft_client::api::{Code, HEALTH_PATH, STATUS_PATH};
+use openraft_client::api::{Code, STATUS_PATH};
 use openraft_engine::{BasicNode, ClusterVersion};
-use openraft_network_http::{RaftSlot, ServerLimits, ServerParts, Tls};
-use tokio::net::TcpListener;
+use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::sync::watch;
 use tower_service::Service;
 
-use crate::served::{json, read_rest, refusal, refuse};
-use crate::{NodeStatus, NodeTypeConfig, Token};
+use crate::access::{Admitted, Gate, Probe};
+use crate::served::{json, refusal};
+use crate::{NodeStatus, NodeTypeConfig};
 
 const STARTING: &str = "it is starting, and waits for a snapshot";
-
-/// The paths of the application that say what `health` and `status` of the admin routes say.
-#[derive(Clone, Default)]
-pub(super) struct OwnPaths {
-    pub(super) health: String,
-    pub(super) status: String,
-}
 
 /// The answers to clients.
 #[derive(Clone)]
 pub(super) struct Early {
-    pub(super) token: Option<Token>,
-    pub(super) own_paths: OwnPaths,
-    /// The largest body that is read before a refusal, in bytes.
-    pub(super) largest: usize,
+    pub(super) gate: Arc<Gate>,
     /// Why the node cannot restore its own state; empty as long as it can.
     pub(super) cause: watch::Receiver<String>,
     /// The status without its reason. The caller gives the address; the rest comes from the identity.
@@ -49,7 +39,7 @@ impl Early {
     /// Begins to serve once there is a cause, and never returns. In an ordinary start, connections wait in the listener.
     pub(super) async fn serve<C: NodeTypeConfig>(
         mut self,
-        listener: TcpListener,
+        listeners: Listeners,
         identity: Arc<dyn IdentityStore<C>>,
         limits: ServerLimits,
         tls: Option<Tls>,
@@ -70,7 +60,7 @@ impl Early {
             let (formation, join) = (Arc::new(NotYet), Arc::new(NotYet));
             let raft = RaftSlot::default();
             let parts = ServerParts { identity, raft, formation, join, app: self, limits };
-            openraft_network_http::serve_with_tls(listener, parts, tls, future::pending()).await;
+            openraft_network_http::serve_on(listeners, parts, tls, future::pending()).await;
         }
         future::pending().await
     }
@@ -81,10 +71,9 @@ impl Early {
              theirs, restore a backup",
             *self.cause.borrow()
         );
-        let asks_for = |paths: [&str; 2]| method == Method::GET && paths.contains(&path);
-        if asks_for([HEALTH_PATH, &self.own_paths.health]) {
-            json(&serde_json::json!({ "status": "ok" }))
-        } else if asks_for([STATUS_PATH, &self.own_paths.status]) {
+        if self.gate.probes.probe(method, path) == Some(Probe::Health) {
+            Probe::Health.answer(false)
+        } else if method == Method::GET && [STATUS_PATH, &self.gate.probes.status].contains(&path) {
             json(&NodeStatus { waiting_for: vec![waits], ..self.status.clone() })
         } else {
             refusal(Code::NotReady, &format!("the node is starting, and waits {waits}"))
@@ -102,11 +91,14 @@ impl Service<Request<Incoming>> for Early {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        if self.token.as_ref().is_some_and(|token| !token.is_in(request.headers())) {
-            return refuse(request.into_body(), self.largest).map(Ok).boxed();
-        }
-        let answer = self.answer(request.method(), request.uri().path());
-        read_rest(request.into_body(), self.largest).map(|()| Ok(answer)).boxed()
+        let answer = match self.gate.admit(&request) {
+            // Every role may read the status.
+            Ok(Admitted::Caller(_)) => self.answer(request.method(), request.uri().path()),
+            Ok(Admitted::Probe(probe)) => probe.answer(false),
+            Err(denied) => denied.answer(),
+        };
+        let gate = self.gate.clone();
+        async move { gate.read_rest(request.into_body()).map(|()| Ok(answer)).await }.boxed()
     }
 }
 
@@ -125,10 +117,4 @@ impl<C: NodeTypeConfig> JoinServer<C> for NotYet {
     async fn join(&self, _: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
         JoinReply::NotNow { reason: STARTING.to_owned() }
     }
-}
-
-/// Two listeners for one socket.
-pub(super) fn twice(listener: TcpListener) -> std::io::Result<(TcpListener, TcpListener)> {
-    let listener = listener.into_std()?;
-    Ok((TcpListener::from_std(listener.try_clone()?)?, TcpListener::from_std(listener)?))
 }

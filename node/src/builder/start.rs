@@ -13,13 +13,14 @@ use openraft_core::join::{Admission, Joining};
 use openraft_core::{Fatal, Raft, RaftParts};
 use openraft_engine::BasicNode;
 use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
-use openraft_network_http::{Dns, HttpNetwork, Resolver, ServerParts, Tls, TlsMode};
+use openraft_network_http::{Dns, HttpNetwork, Listeners, Resolver, ServerParts, Tls, TlsMode};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use super::early::{self, Early};
+use super::early::Early;
 use super::network::Network;
 use super::{GroupParts, OfParts, Settings};
+use crate::access::{Gate, Origins};
 use crate::arrival::{Arrival, Surroundings, Waiting};
 use crate::bodies::{self, Room};
 use crate::dials::Dials;
@@ -28,7 +29,7 @@ use crate::host::{Host, Open, Phase, ServerTask};
 use crate::metrics::Counters;
 use crate::rejoining::{Note, Rejoining};
 use crate::replica::{OwnGroup, Replica, WhichGroup};
-use crate::served::Served;
+use crate::served::{Served, largest_order};
 use crate::status::DiskCounters;
 use crate::token_required::{self, Requirement};
 use crate::versions::Versions;
@@ -54,6 +55,7 @@ struct Starting<C: NodeTypeConfig> {
     network: Network<C>,
     rejoining: Arc<Rejoining>,
     dials: Dials,
+    gate: Arc<Gate>,
 }
 
 /// The task that forms or joins the cluster, and what it reports.
@@ -83,7 +85,11 @@ impl<C: NodeTypeConfig> Settings<C> {
                  the nodes into the first line"
             )));
         }
-        let (listener, addresses) = self.bind(id).await?;
+        if self.tls.as_ref().is_some_and(|tls| tls.has_roles() && tls.present_mode() != TlsMode::Require) {
+            let reason = "roles for certificates need the TLS mode `require`: finish the change to TLS first";
+            return Err(StartError::Incomplete(reason.to_owned()));
+        }
+        let (listeners, addresses) = self.bind(id).await?;
         let OfParts { identity, log, state_machine, groups, disk, dir } = open(machine).await?;
         let note = read_note(dir.as_deref())?;
         if let Some(tls) = &self.tls {
@@ -91,9 +97,11 @@ impl<C: NodeTypeConfig> Settings<C> {
             tls.check_cluster_name(cluster).map_err(|error| StartError::Incomplete(error.to_string()))?;
             tls.used_by_node(id, cluster, &addresses.advertised);
         }
+        let env = self.env.take().unwrap_or_else(Env::tokio);
         let mut starting = Starting {
             id,
-            env: self.env.take().unwrap_or_else(Env::tokio),
+            gate: self.gate(&env, &addresses),
+            env,
             network: self.network(&identity, &addresses.list),
             rejoining: Rejoining::new(dir.clone(), self.promote),
             dials: Dials::default(),
@@ -101,7 +109,7 @@ impl<C: NodeTypeConfig> Settings<C> {
             addresses,
             identity,
         };
-        let (listener, raft) = starting.start_core(listener, log, state_machine).await?;
+        let (listeners, raft) = starting.start_core(listeners, log, state_machine).await?;
         let versions =
             Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
         let token = Requirement::new(&raft, versions.clone());
@@ -118,12 +126,12 @@ impl<C: NodeTypeConfig> Settings<C> {
         if starting.network.http.is_some() {
             node.start_dialling();
         }
-        starting.serve(&node, listener, formation, join);
+        starting.serve(&node, listeners, formation, join);
         Ok(node)
     }
 
     /// Checks the addresses, and listens.
-    async fn bind(&mut self, id: u64) -> Result<(TcpListener, Addresses), StartError> {
+    async fn bind(&mut self, id: u64) -> Result<(Listeners, Addresses), StartError> {
         if self.cluster.is_empty() == self.join.is_empty() {
             return Err(StartError::Incomplete(
                 "give either cluster(), to form a new one, or join(), to become a member of one that exists"
@@ -144,7 +152,30 @@ impl<C: NodeTypeConfig> Settings<C> {
         let advertised = given.unwrap_or_else(|| listens_at.clone());
         check::reachable(&format!("node {id}"), &advertised)?;
         check::members(&advertised, &self.join)?;
-        Ok((listener, Addresses { listens_at, advertised, list }))
+        let mut listeners = Listeners::new(listener);
+        for (address, highest) in self.listen_also.clone() {
+            let (listener, address) = listen(None, Some(address)).await?;
+            tracing::info!(id, listen = %address, "a further address serves the roles up to {highest}");
+            listeners = listeners.and(listener, highest);
+        }
+        Ok((listeners, Addresses { listens_at, advertised, list }))
+    }
+
+    fn gate(&self, env: &Env, addresses: &Addresses) -> Arc<Gate> {
+        let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
+        let unguarded_at = (self.token.is_none() && !requires_tls).then(|| addresses.advertised.clone());
+        Arc::new(Gate {
+            env: env.clone(),
+            token: self.token.clone(),
+            probes: self.probes.clone(),
+            origins: Origins { trusted: self.trusted_origins.clone(), unguarded_at },
+            largest: largest_order(&self.config),
+        })
+    }
+
+    /// The certificates, as the server uses them.
+    fn server_tls(&self) -> Option<Tls> {
+        self.tls.clone().map(|tls| tls.open_to_probes(self.probes.open()))
     }
 }
 
@@ -152,10 +183,10 @@ impl<C: NodeTypeConfig> Starting<C> {
     /// Starts the replica of the group 0. If that has to wait for a snapshot, the port says so meanwhile.
     async fn start_core(
         &mut self,
-        listener: TcpListener,
+        listeners: Listeners,
         log: Arc<dyn RaftLogStorage<C>>,
         state_machine: Box<dyn RaftStateMachine<C>>,
-    ) -> Result<(TcpListener, Raft<C>), StartError> {
+    ) -> Result<(Listeners, Raft<C>), StartError> {
         let parts = RaftParts {
             config: self.settings.config.clone(),
             replica: self.identity.identity().replica,
@@ -164,24 +195,23 @@ impl<C: NodeTypeConfig> Starting<C> {
             log,
             state_machine,
         };
-        let (listener, early_listener) = early::twice(listener)
+        let (listeners, early_listeners) = listeners
+            .twice()
             .map_err(|source| StartError::Listen { address: self.addresses.listens_at.clone(), source })?;
         let (report, cause) = watch::channel(String::new());
         let early = Early {
-            token: self.settings.token.clone(),
-            own_paths: self.settings.own_paths.clone(),
-            largest: usize::try_from(self.settings.config.max_proposal_bytes).unwrap_or(usize::MAX),
+            gate: self.gate.clone(),
             cause,
             status: NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() },
         };
-        let (limits, tls) = (self.settings.limits.clone(), self.settings.tls.clone());
-        let answering = early.serve(early_listener, self.identity.clone(), limits, tls).boxed();
+        let (limits, tls) = (self.settings.limits.clone(), self.settings.server_tls());
+        let answering = early.serve(early_listeners, self.identity.clone(), limits, tls).boxed();
         let raft = tokio::select! {
             biased;
             started = Raft::start_reporting(parts, report) => started,
             never = answering => match never {},
         };
-        Ok((listener, raft.map_err(|error| StartError::Node { id: self.id, reason: error.to_string() })?))
+        Ok((listeners, raft.map_err(|error| StartError::Node { id: self.id, reason: error.to_string() })?))
     }
 
     /// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of the group 0.
@@ -316,6 +346,7 @@ impl<C: NodeTypeConfig> Starting<C> {
             disk,
             forwarder: self.forwarder(),
             dials: self.dials.clone(),
+            gate: self.gate.clone(),
             room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
             versions: arriving.versions,
             rejoining: self.rejoining.clone(),
@@ -333,17 +364,20 @@ impl<C: NodeTypeConfig> Starting<C> {
     fn serve(
         self,
         node: &RaftNode<C>,
-        listener: TcpListener,
+        listeners: Listeners,
         formation: Arc<Formation<C>>,
         join: Arc<Admission<C>>,
     ) {
         let Self { id, settings, addresses, env, identity, network, .. } = self;
+        let tls = settings.server_tls();
         #[cfg(feature = "routes")]
-        let rest = crate::routes::router(
-            node,
-            settings.routes.map(|routes| routes(node)),
-            settings.clients.map(|routes| routes(node)),
-        );
+        let rest = {
+            // The file of the token may get a line for a monitor while the node runs.
+            let has_monitors = settings.token.is_some()
+                || tls.as_ref().is_some_and(Tls::has_roles)
+                || settings.listen_also.iter().any(|(_, highest)| !highest.includes(Role::Client));
+            settings.routes.router(node, has_monitors)
+        };
         #[cfg(not(feature = "routes"))]
         let rest = crate::served::Bare::new(node);
         network.slot.set(Arc::new(node.raft().clone()));
@@ -357,12 +391,12 @@ impl<C: NodeTypeConfig> Starting<C> {
             raft: network.slot,
             formation,
             join,
-            app: Served::new(node, settings.token, rest),
+            app: Served::new(node, rest),
             limits: settings.limits,
         };
         let (report, ended) = oneshot::channel();
         let stopped = node.host().reached(Phase::Draining);
-        let serving = openraft_network_http::serve_with_tls(listener, parts, settings.tls, stopped);
+        let serving = openraft_network_http::serve_on(listeners, parts, tls, stopped);
         let serving = or_end(node.raft().clone(), "the server", serving);
         let task = env.spawn("server", async move {
             serving.await;

@@ -5,6 +5,8 @@
 
 // What is not left out runs with any choice of features.
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod access;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod admin;
 #[cfg(all(feature = "sled", feature = "routes"))]
 #[path = "../../../network-http/tests/network/certificates.rs"]

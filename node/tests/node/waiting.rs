@@ -28,7 +28,7 @@ async fn a_start_that_waits_for_a_snapshot_is_live_and_not_ready_and_says_why() 
         std::fs::remove_file(snapshot.unwrap().path()).unwrap();
     }
 
-    let starting = tokio::spawn(builder(1).probe_paths("/alive", "/about").start());
+    let starting = tokio::spawn(builder(1).probe_paths("/alive", "/able", "/about").start());
     let get = async |path: &str| request(&list[0].1, "GET", path, b"").await;
     for path in ["/node/v1/health", "/alive"] {
         assert_eq!(get(path).await.status, 200, "{path}");

@@ -29,7 +29,9 @@ pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> 
     let address = node.leader_elsewhere();
     let message = match (leader, &address) {
         (Some(id), Some(address)) => format!("this is node {me}; node {id} at {address} leads"),
-        _ => node.why_no_leader(),
+        // At the address for clients. This client may be unable to reach the leader.
+        (Some(_), None) => return Ok(()),
+        (None, _) => node.why_no_leader(),
     };
     Err(ApiError::new(ErrorCode::NotLeader, message).with_leader(address))
 }

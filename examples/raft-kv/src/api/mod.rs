@@ -30,10 +30,9 @@ use crate::wire::{Consistency, EXPORT_PATH, ErrorCode, HEALTH_PATH, LIST_PATH, R
 use answers::orders_here_only_if_leader;
 pub(crate) use errors::ApiError;
 
-/// Everything that clients may ask a node for.
-pub(crate) fn router(node: Node<KvState>) -> Router {
+/// What needs the role client: the keys.
+pub(crate) fn for_clients(node: Node<KvState>) -> Router {
     let one_key = get(kv::get).put(kv::put).delete(kv::delete);
-    let admin = node.raft_node().admin_routes();
     Router::new()
         .route("/v1/kv/{*key}", one_key.clone())
         // A request without a key gets an error that says so, instead of "unknown route".
@@ -41,12 +40,20 @@ pub(crate) fn router(node: Node<KvState>) -> Router {
         .route("/v1/kv", one_key)
         .route(LIST_PATH, get(list::list))
         .route(EXPORT_PATH, get(export::export))
+        .with_state(node)
+        .fallback(unknown_route)
+        .method_not_allowed_fallback(method_not_allowed)
+}
+
+/// What monitors may ask for. The orders among the admin routes demand an operator themselves.
+pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
+    let admin = node.raft_node().admin_routes();
+    Router::new()
         .route(HEALTH_PATH, get(healthz))
         .route(READY_PATH, get(readyz))
         .route("/metrics", get(metrics))
         .with_state(node.clone())
         .nest("/v1", admin.layer(from_fn_with_state(node, orders_here_only_if_leader)))
-        .fallback(unknown_route)
         .method_not_allowed_fallback(method_not_allowed)
 }
 

@@ -6,13 +6,14 @@
 //! - `results`: as JSON, and health as an exit code.
 //! - `imports`: files of every kind, and an import that is interrupted.
 //! - `joining`: nodes that come and go; `moving`: a cluster that is moved while a client writes.
-//! - `encrypted`: TLS; `golden`: a directory of release 0.1.0.
+//! - `encrypted`: TLS; `access`: roles; `golden`: a directory of release 0.1.0.
 //! - `crashes`: SIGKILL in the middle; `wiped`: directories that were lost.
 //! - `forming`, `refusals`, `quorum`: what is said when something is missing or wrong.
 
 // These tests use real processes and clocks. The lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod access;
 mod addresses;
 mod backups;
 mod bench;

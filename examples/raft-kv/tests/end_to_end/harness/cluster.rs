@@ -118,9 +118,14 @@ impl Cluster {
 
     /// Starts node `id`, from 1; it must not run.
     pub(crate) fn start_node(&mut self, id: usize) {
+        self.start_node_with(id, &[]);
+    }
+
+    /// The same, with further options for this start.
+    pub(crate) fn start_node_with(&mut self, id: usize, options: &[&str]) {
         assert!(self.nodes[id - 1].is_none(), "node {id} runs already");
         let log = OpenOptions::new().create(true).append(true).open(self.log(id)).unwrap();
-        self.nodes[id - 1] = Some(self.command(id).stderr(log).spawn().unwrap());
+        self.nodes[id - 1] = Some(self.command(id).args(options).stderr(log).spawn().unwrap());
     }
 
     /// Starts node `id` and waits until it answers, whether it leads or waits for others.

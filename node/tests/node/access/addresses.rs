@@ -1,0 +1,44 @@
+//! The address for clients.
+
+use openraft_node::api::LEADER_HEADER;
+use openraft_node::{Client, NodeStatus};
+
+use super::{LONG, Shows, builder};
+use crate::shared::{Words, addresses, end};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn at_its_address_for_clients_a_node_serves_without_naming_the_address_of_the_leader() {
+    let (dir, mut list) = (tempfile::tempdir().unwrap(), addresses(4));
+    let for_clients = list.split_off(2);
+    let mut nodes = Vec::new();
+    for (id, (_, address)) in (1..).zip(&for_clients) {
+        nodes.push(builder(dir.path(), id, &list).listen_clients(address).start().await.unwrap());
+    }
+    // One of the two follows.
+    for (written, (_, address)) in for_clients.iter().enumerate() {
+        let client = Client::<Words>::connect([address]).within(LONG);
+        assert_eq!(client.write("word".to_owned()).await, Ok(written + 1));
+        let opened = Shows::default().ask(address, "POST /node/v1/app/session").await;
+        assert!(!opened.headers.contains_key(LEADER_HEADER), "{opened:?}");
+        let status = Shows::default().ask(address, "GET /node/v1/status").await;
+        assert_eq!(serde_json::from_slice::<NodeStatus>(&status.body).unwrap().leader_address, None);
+    }
+    end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_joins_by_the_address_for_clients_is_told_so() {
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(3));
+    let member = builder(dir.path(), 1, &list[..1]).listen_clients(&list[1].1).start().await.unwrap();
+    let joiner = openraft_node::Node::<Words>::builder(2, dir.path().join("2")).name("shop");
+    let joiner = joiner.join([&list[1].1]).listen(&list[2].1).start().await.unwrap();
+    let is_told = || joiner.raft_node().status().waiting_for.concat().contains("its address for clients");
+    let told = async {
+        while !is_told() {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(LONG, told).await.unwrap();
+    assert_eq!(member.raft_node().status().members.len(), 1);
+    end([joiner, member]).await;
+}
