@@ -1,5 +1,5 @@
 # Three nodes of raft-kv, for Kubernetes 1.31 or later. Give it an image whose entry point is raft-kv.
-# As it stands, every pod that reaches the nodes can read and change everything: see docs/tls.md.
+# As it stands, every pod that reaches port 7201 can read and change the data and the members: see docs/access.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +22,26 @@ spec:
   selector:
     app: raft-kv
   ports:
-    - port: 7101
+    - port: 7201
+---
+# Only the nodes reach each other's port for peers.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: raft-kv
+spec:
+  podSelector:
+    matchLabels:
+      app: raft-kv
+  ingress:
+    - ports:
+        - port: 7201
+    - from:
+        - podSelector:
+            matchLabels:
+              app: raft-kv
+      ports:
+        - port: 7101
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -66,20 +85,23 @@ spec:
             - --id=$(ID)
             - --data=/data
             - --listen=0.0.0.0:7101
+            - --listen-clients=0.0.0.0:7201
             - --cluster=1=raft-kv-1.raft-kv:7101,2=raft-kv-2.raft-kv:7101,3=raft-kv-3.raft-kv:7101
           ports:
             - containerPort: 7101
+            - containerPort: 7201
+          # The probes stay as they are if the nodes get certificates or a token.
           # A node answers only when it has read its log.
           startupProbe:
-            httpGet: { path: /node/v1/health, port: 7101 }
+            httpGet: { path: /node/v1/health, port: 7201 }
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: { path: /node/v1/health, port: 7101 }
+            httpGet: { path: /node/v1/health, port: 7201 }
             timeoutSeconds: 5
           # A node may take a second to find out that it is not ready.
           readinessProbe:
-            httpGet: { path: /node/v1/ready, port: 7101 }
+            httpGet: { path: /node/v1/ready, port: 7201 }
             periodSeconds: 5
             timeoutSeconds: 3
           volumeMounts:
