@@ -286,12 +286,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether the candidate was removed: the committed membership does not contain it, and its log has nothing after
     /// the last entry that is known to be committed. So an admission in its log is older than this membership, or was
     /// never committed.
+    ///
+    /// The later memberships must not contain it either. After a restart, this node knows only that of its snapshot and the
+    /// last two of its log, so a committed one that has added the candidate may be missing between them.
     fn has_removed(&self, request: &VoteRequest<NID>) -> bool {
-        let committed = self.state.memberships.first().filter(|stored| stored.log_id <= self.state.committed);
+        let memberships = &self.state.memberships;
+        let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
+        let is_named =
+            memberships.iter().any(|stored| stored.membership.nodes().contains_key(&request.from.node_id));
         committed.is_some_and(|stored| {
-            !stored.membership.is_empty()
-                && !stored.membership.nodes().contains_key(&request.from.node_id)
-                && request.last_log_id <= self.state.committed
+            !stored.membership.is_empty() && !is_named && request.last_log_id <= self.state.committed
         })
     }
 

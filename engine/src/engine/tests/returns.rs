@@ -8,8 +8,8 @@ use super::bench::{
 };
 use super::changes::joint_of;
 use crate::{
-    AppendResult, Command, Membership, MembershipChange, Reply, RestartState, ServerState, StoredMembership,
-    VoteReply, VoteRequest,
+    AppendResult, Command, Membership, MembershipChange, Reply, RestartState, ServerState, SnapshotMeta,
+    StoredMembership, VoteReply, VoteRequest,
 };
 
 /// The store of a node of a cluster that has removed node 3. The joint membership is at index 1, the uniform one at
@@ -148,4 +148,20 @@ fn that_a_change_is_made_already_is_said_only_by_who_is_known_to_lead_still() {
     assert!(title(12) > node.engine.vote());
     node.heartbeat(12, None);
     assert!(matches!(node.answer(token), Some(Reply::Membership(Err(_)))));
+}
+
+#[test]
+fn a_node_that_restarts_does_not_tell_a_voter_that_was_added_since_its_snapshot_that_it_is_removed() {
+    // The entry 1 has added node 3. The store reports only the last two memberships, and neither is known to be committed.
+    let mut state = found(&[1, 2], &[11, 11, 11]);
+    let membership = state.memberships[0].clone();
+    state.snapshot =
+        Some(SnapshotMeta { last_log_id: Some(origin()), membership, snapshot_id: "s".to_owned() });
+    state.memberships = [2, 3].map(|index| StoredMembership::new(at(11, index), voters(&[1, 2, 3]))).into();
+    (state.applied, state.committed_hint) = (Some(origin()), Some(at(11, 1)));
+    let mut node = Bench::with(config(1), state);
+    let (vote, last_log_id) = (crate::Vote::new(20, 3), Some(at(11, 1)));
+    let token =
+        node.vote_request_of(VoteRequest { from: replica(3), vote, last_log_id, ..Default::default() });
+    assert!(!node.vote_answer(token).expect("answered").removed);
 }
