@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::StartError;
 use crate::fetch::{Donor, NoSnapshot};
+use crate::start::logged_at;
 
 /// The pause after no member has sent a snapshot. It doubles each time, up to the longest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -73,12 +74,20 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             waiting.send_replace(cause.to_string());
         }
         let described = state_machine.current_snapshot().await.ok().flatten();
-        let described = described.map(|snapshot| snapshot.meta.membership);
-        let named = found.memberships.into_iter().chain(log.last_membership()).chain(described);
-        let stated = named.max_by_key(|stated| stated.log_id);
+        let described = described.map(|snapshot| snapshot.meta);
+        // The last entry of the lost snapshot, if that was installed and the log was not purged yet.
+        let installed = described.as_ref().and_then(|meta| meta.last_log_id).filter(|last| {
+            last.index >= found.purged.next_index() && logged_at(&found, last.index) != Some(*last)
+        });
+        // If the log was dropped for it, the snapshot was this node's only copy of entries that it has acknowledged.
+        let is_dropped = found.last_log_id == found.purged;
+        let covers = installed.filter(|_| is_dropped).or(found.purged).next_index();
+        // A log that was replaced may state memberships that were never committed.
+        let logged =
+            found.memberships.into_iter().chain(log.last_membership()).filter(|_| installed.is_none());
+        let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
         let others: Vec<_> = members.nodes().iter().filter(|(id, _)| **id != self.me.node_id).collect();
-        let covers = found.purged.next_index();
         let (mut unsupported, mut pause) = (BTreeSet::new(), PAUSE_MIN);
         while unsupported.len() < others.len() {
             for (id, member) in &others {

@@ -259,7 +259,7 @@ async fn recover<C: RaftTypeConfig>(
 }
 
 /// The log id at `index`, if the log has this entry or it is the last purged one.
-fn logged_at<C: RaftTypeConfig>(log: &LogState<C>, index: u64) -> Option<LogIdOf<C>> {
+pub(crate) fn logged_at<C: RaftTypeConfig>(log: &LogState<C>, index: u64) -> Option<LogIdOf<C>> {
     let start = log.purged.iter().chain(&log.leader_starts).rfind(|start| start.index <= index)?;
     (index < log.last_log_id.next_index()).then_some(LogId { leader_id: start.leader_id, index })
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_adapters::Env;
+use openraft_adapters::{Env, RaftLogStorage, flushed};
 use openraft_core::{Config, Fatal};
 use openraft_engine::{BasicNode, Replica, StoreId};
 use openraft_tests::cluster::{Cluster, replica};
@@ -148,6 +148,24 @@ async fn nodes_whose_snapshots_are_damaged_take_over_that_of_another() {
     for id in 1..=3 {
         assert_eq!(cluster.names(id), names(0..30), "node {id}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_damaged_snapshot_was_its_only_copy_of_entries_takes_no_older_one() {
+    let mut cluster = Cluster::start(3, Config::default()).await;
+    write(&cluster, 0..20).await;
+    build_snapshots(&cluster, &[1, 2]).await;
+    let last = write(&cluster, 20..25).await;
+    build_snapshots(&cluster, &[3]).await;
+    cluster.stop(3).await;
+    // As after a crash during an installation: the log is dropped, and the purge is not durable.
+    let log = cluster.nodes[&3].disk.open();
+    flushed(|io| log.truncate(0, io)).await.unwrap();
+    drop(log);
+    assert!(cluster.nodes[&3].snapshots.rot());
+    cluster.restart(3).await;
+    let taken = cluster.raft(3).metrics().borrow().snapshot;
+    assert!(taken.is_some_and(|taken| taken.index >= last), "{taken:?} lacks entries up to {last}");
 }
 
 #[tokio::test(start_paused = true)]
