@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
-use openraft_engine::SavedVote;
+use openraft_engine::{LogIdOptionExt, SavedVote};
 
 use super::plan::{Fate, Kept, Plan, SnapshotStep};
 use crate::GROUP;
@@ -39,8 +39,14 @@ async fn mend(store: &Store, group: u64, kept: &Kept, sources: &[Store]) -> Resu
         copy_snapshot(&sources[*source], store, group).await?;
     }
     let log = store.log(group);
-    if let Some(upto) = purge {
-        flushed(|io| log.purge(*upto, io)).await?;
+    let found = examine(store, group, None).await;
+    let replacing = found.replacing_snapshot();
+    if replacing.is_some() {
+        // A purge alone would keep the entries behind the snapshot, which do not follow it.
+        flushed(|io| log.truncate(found.purged.next_index(), io)).await?;
+    }
+    if let Some(upto) = replacing.or(*purge) {
+        flushed(|io| log.purge(upto, io)).await?;
     }
     for (indexes, source) in fills {
         copy_entries(&sources[*source], store, group, indexes.clone()).await?;

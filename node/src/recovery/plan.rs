@@ -194,7 +194,8 @@ impl Fate {
             beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
         }
         let ways = beginnings.iter().filter_map(|(step, covered)| Kept::after(own, sources, *step, *covered));
-        match ways.reduce(|best, way| if way.last > best.last { way } else { best }) {
+        // By index: a log that the snapshot has replaced may have entries of a later leader.
+        match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
             Some(kept) => Self::Kept(kept),
             None if beginnings.is_empty() => Self::GivenUp("its snapshot is damaged or missing"),
             None => Self::GivenUp("its first entry is damaged or missing"),
@@ -211,7 +212,7 @@ impl Kept {
         covered: Option<Id>,
     ) -> Option<Self> {
         let first = covered.next_index();
-        let mut end = own.replacing_snapshot().or(own.last_log_id).max(covered).next_index();
+        let mut end = own.end_of_log().max(first);
         let mut fills: Vec<(Range<u64>, usize)> = Vec::new();
         let damaged =
             own.damaged_entries.iter().flat_map(|damaged| damaged.start.max(first)..damaged.end.min(end));
@@ -269,12 +270,18 @@ impl GroupExamination {
         self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))
     }
 
-    /// The last entry of a sound snapshot to which the log does not lead. The log counts for nothing then, even if it ends with
-    /// entries of a later leader.
-    fn replacing_snapshot(&self) -> Option<Id> {
-        self.sound_snapshot().filter(|covered| {
+    /// The last entry of a snapshot, sound or damaged, to which the log does not lead. From that index on, the log counts for
+    /// nothing, even if it has entries of a later leader.
+    pub(super) fn replacing_snapshot(&self) -> Option<Id> {
+        self.snapshot.filter(|covered| {
             covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
         })
+    }
+
+    /// The index after the last entry of the log that counts.
+    fn end_of_log(&self) -> u64 {
+        let replaced_from = self.replacing_snapshot().map_or(u64::MAX, |covered| covered.index);
+        self.last_log_id.next_index().min(replaced_from)
     }
 
     fn in_log(&self, index: u64) -> Option<Id> {
@@ -285,11 +292,13 @@ impl GroupExamination {
 
     /// The last entry that can be read, in the log or as a part of the snapshot.
     pub(super) fn last_readable(&self) -> Option<Id> {
-        let end = self.last_log_id.next_index();
-        let damaged_end = self.damaged_entries.last().filter(|damaged| damaged.end == end);
+        let end = self.end_of_log();
+        let damaged_end =
+            self.damaged_entries.iter().find(|damaged| damaged.start < end && end <= damaged.end);
         let last = damaged_end.map_or(end, |damaged| damaged.start).checked_sub(1);
         let in_log = last.filter(|last| self.can_read(*last)).and_then(|last| self.log_id_at(last));
-        let last = self.replacing_snapshot().or(in_log.max(self.sound_snapshot()));
+        let replacing = self.replacing_snapshot().and(self.sound_snapshot());
+        let last = replacing.or(in_log.max(self.sound_snapshot()));
         last.max(self.purged.filter(|_| self.has_own_snapshot))
     }
 

@@ -230,6 +230,15 @@ fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_la
 }
 
 #[test]
+fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
+    let replaced = || log(0, 20).next_term(10).with_damaged_snapshot(15);
+    let cut = Kept { snapshot: SnapshotStep::Remove, last: id(2, 14), cut: 15..16, ..upto(14) };
+    assert_eq!(fate(replaced(), None), Fate::Kept(cut));
+    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
+    assert_eq!(fate(replaced(), Some(log(0, 15).with_snapshot(15))), Fate::Kept(taken));
+}
+
+#[test]
 fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     let on = |store: &str, mut group: GroupExamination| {
         group.members[0].store_id = Some(store.to_owned());

@@ -218,8 +218,8 @@ async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
     use openraft_adapters::{Entry, EntryPayload, EntryRange, IdentityStore, flushed};
     use openraft_engine::{BasicNode, LogId, Membership, StoreId, StoredMembership, Vote};
     openraft_adapters::declare_raft_types!(T: D = String);
-    // The log ends before the snapshot, and behind it.
-    for stale in [1, 10] {
+    // The log ends before the snapshot, and behind it. The snapshot may have been fetched for a damaged entry.
+    for (stale, is_damaged) in [(1, false), (10, false), (10, true)] {
         let dir = tempfile::tempdir().unwrap();
         written(dir.path(), true).await;
         {
@@ -231,9 +231,12 @@ async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
             let (term, next) = (last.leader_id.term, last.index + 1);
             flushed(|io| log.truncate(next, io)).await.unwrap();
             flushed(|io| log.save_vote(Vote::new_committed(term + 2, 3).into(), io)).await.unwrap();
-            let blank = |index| Entry::new(LogId::new(term + 1, 2, index), EntryPayload::Blank);
-            let entries = EntryRange::from_entries((next..next + stale).map(blank).collect());
-            flushed(|io| log.append(entries, io)).await.unwrap();
+            for index in next..next + stale {
+                let word = EntryPayload::Normal(format!("stale {} {}", index - next, "x".repeat(1000)));
+                let entries =
+                    EntryRange::from_entries(vec![Entry::new(LogId::new(term + 1, 2, index), word)]);
+                flushed(|io| log.append(entries, io)).await.unwrap();
+            }
 
             let stores = [store.identity().replica.store_id, StoreId(2), StoreId(3)];
             let nodes = crate::shared::listeners(3).into_iter().zip(stores);
@@ -244,6 +247,9 @@ async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
             (meta.last_log_id, meta.membership) = (Some(covered), StoredMembership::new(covered, three));
             meta.snapshot_id = "installed".to_owned();
             store.snapshots(0).write(meta, state).await.unwrap();
+        }
+        if is_damaged {
+            flip(dir.path(), "stale 1 ");
         }
         Survivor::open(dir.path()).await.unwrap().found_new_cluster(None).await.unwrap();
         assert_eq!(words_served(dir.path()).await, 10);
