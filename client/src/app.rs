@@ -37,7 +37,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Promises that [`apply`](App::apply) never blocks, and takes well below a millisecond. The node then calls it on the threads
     /// of its runtime. These also send the heartbeats of all groups: if the promise is broken, groups may lose their leaders.
     ///
-    /// Without the promise, the node calls it on a thread of its own, with a stack of 8 MiB.
+    /// Without the promise, the node calls it on a thread of its own, with a stack of 8 MiB, or of `RUST_MIN_STACK` bytes if that
+    /// is more. The settings and hooks of your runtime's threads do not hold for it.
     const APPLY_IS_QUICK: bool = false;
     /// The same promise for [`query`](App::query). With both, it is also given for `clone`.
     const QUERY_IS_QUICK: bool = false;

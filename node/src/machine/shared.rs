@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::threads::run;
+use super::threads::{CHANGES, LOOKS};
 use crate::App;
 
 /// How many queries of one group run at the same time. More could take all threads that other groups need.
@@ -101,10 +101,12 @@ impl<A: App> SharedApp<A> {
         // The work holds the turn, because it goes on if the caller gives up.
         let work = move |_turn| look(&shared.read());
         if let Ok(turn) = turns.clone().try_read_owned() {
-            return run(is_quick, move || work(Some(turn))).await;
+            return LOOKS.run(is_quick, move || work(Some(turn))).await;
         }
         // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could be applied.
-        let Some(runtime) = self.0.runtime.get() else { return run(is_quick, move || work(None)).await };
+        let Some(runtime) = self.0.runtime.get() else {
+            return LOOKS.run(is_quick, move || work(None)).await;
+        };
         let (mut tell, told) = oneshot::channel();
         runtime.spawn(async move {
             let turn = tokio::select! {
@@ -112,7 +114,7 @@ impl<A: App> SharedApp<A> {
                 () = tell.closed() => return,
                 turn = turns.read_owned() => turn,
             };
-            let done = run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
+            let done = LOOKS.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
             drop(tell.send(done));
         });
         match told.await {
@@ -135,12 +137,12 @@ impl<A: App> SharedApp<A> {
             let _turn = turn;
             apply(&mut shared.0.state.write().unwrap_or_else(PoisonError::into_inner))
         };
-        run(A::APPLY_IS_QUICK, work).await
+        CHANGES.run(A::APPLY_IS_QUICK, work).await
     }
 
     /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the lock.
     pub(crate) async fn replace(&self, new: A) {
         let old = self.change(|state| std::mem::replace(state, new)).await;
-        run(false, move || drop(old)).await;
+        CHANGES.run(false, move || drop(old)).await;
     }
 }
