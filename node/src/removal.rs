@@ -116,6 +116,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             return self.order(Order::change(change, force)).await.map(Changed::Done);
         };
         let changed = self.order(Order::ChangeIf { change, force, membership }).await?;
+        if changed != Changed::OtherMembership {
+            return Ok(changed);
+        }
         let (env, mut metrics) = (&self.host().env, self.raft().metrics());
         let has_changed = |metrics: &RaftMetrics<C>| {
             let stored = &metrics.membership;
@@ -124,9 +127,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 && !stored.membership.is_joint()
         };
         let knows_others = async { metrics.wait_for(has_changed).await.is_ok() };
-        if changed == Changed::OtherMembership
-            && !(env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false))
-        {
+        let in_time =
+            env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false);
+        if !in_time {
             // An earlier attempt of this order, whose answer was lost, may have made that change.
             let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
             return Err(WriteError::OutcomeUnknown { reason });
