@@ -320,9 +320,9 @@ where
             }
         }
     }
-    let may_be_peer = visitor.role() == Some(Role::Node);
     if path.starts_with("/raft/") {
-        let refusal = match may_be_peer {
+        // Here the guard decides about the token, which a peer may lack. Its place is kept after the handshake.
+        let refusal = match visitor.role() == Some(Role::Node) {
             false if visitor.address_serves() == Role::Node => Some(NO_NODE),
             false => Some(NOT_FOR_PEERS),
             true => request.headers().contains_key(ORIGIN).then_some(FROM_A_PAGE),
@@ -335,8 +335,9 @@ where
         return Ok(Box::pin(serve_peer(request, node, origin)).await.map_err(Failed::of)?.map(Either::Left));
     }
     // Who has no role keeps no place: the connection ends after this request, or earlier if another one needs room.
-    let stays = visitor.role().is_some();
-    if may_be_peer && request.headers().contains_key(KNOWN_VERSION_HEADER) {
+    let role = visitor.role_with_token(node.raft.guard().tokens.get(), request.headers());
+    let stays = role.is_some();
+    if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
         origin.place.is_for_peer();
     } else if stays && !origin.place.is_for_client() {
         let response = full(origin.place.max()).map_err(Failed::of)?;

@@ -94,6 +94,8 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
 
     /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten seconds, and forms no
     /// cluster with a node of this release that lacks the token. If there are some already, changes nothing and returns `false`.
+    ///
+    /// A request to the application without one of them is still passed on, but its connection ends after the answer.
     pub fn set_tokens(&self, tokens: TokenSet) -> bool {
         self.0.guard.tokens.set(tokens).is_ok()
     }

@@ -4,8 +4,10 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::Role;
+use http::HeaderMap;
+
 use crate::tls::Certified;
+use crate::{Role, TokenSet};
 
 /// The other end of a connection. Each request that the server passes to the application has it among its extensions. It displays
 /// as words for a log: the name in its certificate, and its address.
@@ -40,6 +42,12 @@ impl Visitor {
             None => Role::Node,
         };
         Some(certified.at_most(self.0.address_serves))
+    }
+
+    /// The role for a request with these headers. If the node has `tokens`, only their holders have one.
+    pub(super) fn role_with_token(&self, tokens: Option<&TokenSet>, headers: &HeaderMap) -> Option<Role> {
+        let Some(tokens) = tokens else { return self.role() };
+        Some(self.role()?.at_most(tokens.holder(headers)?.role()))
     }
 
     /// The highest role that is served at the address at which it came.

@@ -8,7 +8,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use openraft_network_http::{KNOWN_VERSION_HEADER, ServerLimits, WIRE_VERSION};
+use openraft_network_http::{KNOWN_VERSION_HEADER, ServerLimits, TokenSet, WIRE_VERSION};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -197,4 +197,34 @@ async fn clients_that_hold_all_connections_they_can_get_leave_some_for_peers() {
     let of_a_node = format!("GET /hello HTTP/1.1\r\nhost: test\r\n{KNOWN_VERSION_HEADER}: 5\r\n\r\n");
     let (_, answer) = ask(&node, &of_a_node).await;
     assert!(answer.contains("200 OK"), "{answer}");
+}
+
+#[tokio::test]
+async fn on_a_node_with_tokens_only_their_holders_keep_a_place_and_only_nodes_one_for_peers() {
+    let (of_nodes, of_clients) = ("the-token-of-all-the-nodes", "the-token-of-all-the-clients");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{of_nodes}\n{of_clients} client")).unwrap();
+    let node =
+        fake::start(listener().await, identity(2), true, ServerLimits { max_connections: 8, ..limits() });
+    assert!(node.cores.set_tokens(TokenSet::open(file.path()).unwrap()));
+    let hello = |headers: &str| format!("GET /hello HTTP/1.1\r\nhost: test\r\n{headers}\r\n");
+    let version = format!("{KNOWN_VERSION_HEADER}: 5\r\n");
+    let with = |token: &str| format!("{version}authorization: Bearer {token}\r\n");
+
+    for headers in [String::new(), version.clone(), with("the-token-of-another-cluster")] {
+        let (mut stranger, answer) = ask(&node, &hello(&headers)).await;
+        assert!(answer.contains("connection: close"), "{headers}: {answer}");
+        soon(stranger.read_to_end(&mut Vec::new())).await.unwrap();
+    }
+    let mut held = Vec::new();
+    for (token, status) in
+        [(of_clients, "200 OK"); 6].into_iter().chain([(of_clients, "503"), (of_nodes, "200 OK")])
+    {
+        let (connection, answer) = ask(&node, &hello(&with(token))).await;
+        assert!(answer.contains(status), "{token}: {answer}");
+        assert_eq!(answer.contains("connection: close"), status == "503", "{token}: {answer}");
+        held.push(connection);
+    }
+    // The cluster does not require the token, so a peer without it gets the last place.
+    soon(node.network().heartbeat(heartbeat(1), LONG)).await.unwrap();
 }
