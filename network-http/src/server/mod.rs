@@ -217,7 +217,7 @@ pub async fn serve_on<C, S, B>(
         };
         let (node, app, busy) = (node.clone(), app.clone(), busy.clone());
         if let Some(connection) =
-            places.occupy(move |place| connection::run(stream, serves, node, app, busy, place))
+            places.occupy(serves, move |place| connection::run(stream, serves, node, app, busy, place))
         {
             connections.spawn(connection.boxed());
         }

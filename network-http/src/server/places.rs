@@ -2,7 +2,8 @@
 //! its cluster.
 //!
 //! Whether a connection is a client's or a peer's shows with its first request. Until then it is a newcomer. If all
-//! connections are in use, the oldest newcomer is closed to make room for the next one.
+//! connections are in use, the oldest newcomer is closed to make room for the next one. Those at the addresses for clients and
+//! metrics go first, because no peer is among them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::lock;
+use crate::{Role, lock};
 
-/// At most this many connections are kept for peers. A peer needs up to four, and one more during a snapshot.
-const KEPT_FOR_PEERS_MAX: usize = 64;
+/// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two of them for its
+/// dials, and one more during a snapshot.
+const KEPT_FOR_PEERS_MAX: usize = 96;
 
 /// How long a newcomer that must make room may take to close.
 const CLOSING: Duration = Duration::from_secs(1);
@@ -23,6 +25,8 @@ const CLOSING: Duration = Duration::from_secs(1);
 /// The connections that a server may have.
 pub(super) struct Places {
     max: usize,
+    /// How many of them are for peers only.
+    kept: usize,
     all: Arc<Semaphore>,
     for_clients: Arc<Semaphore>,
     newcomers: Mutex<Newcomers>,
@@ -34,7 +38,9 @@ pub(super) struct Places {
 #[derive(Default)]
 struct Newcomers {
     last: u64,
-    places: BTreeMap<u64, Weak<ConnectionPlace>>,
+    /// At the address that peers use.
+    among_peers: BTreeMap<u64, Weak<ConnectionPlace>>,
+    elsewhere: BTreeMap<u64, Weak<ConnectionPlace>>,
 }
 
 /// The place of one connection, which is free again when this is dropped.
@@ -58,6 +64,7 @@ impl Places {
         let kept = (max / 4).min(KEPT_FOR_PEERS_MAX);
         Arc::new(Self {
             max,
+            kept,
             all: Arc::new(Semaphore::new(max)),
             for_clients: Arc::new(Semaphore::new(max - kept)),
             newcomers: Mutex::default(),
@@ -65,9 +72,10 @@ impl Places {
         })
     }
 
-    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if clients and peers hold all of them.
+    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if nobody makes room for it.
     pub(super) fn occupy<C, F>(
         self: &Arc<Self>,
+        address_serves: Role,
         connection: C,
     ) -> Option<impl Future<Output = ()> + Send + use<C, F>>
     where
@@ -75,11 +83,11 @@ impl Places {
         F: Future<Output = ()> + Send,
     {
         let free = self.all.clone().try_acquire_owned().ok();
-        if free.is_none() && !self.close_oldest_newcomer() {
+        if free.is_none() && !self.close_oldest_newcomer(address_serves) {
             self.tell("all connections are in use; further ones are closed (max_connections)");
             return None;
         }
-        let (places, place) = (self.clone(), self.newcomer());
+        let (places, place) = (self.clone(), self.newcomer(address_serves));
         Some(async move {
             let permit = match free {
                 Some(permit) => Some(permit),
@@ -91,20 +99,30 @@ impl Places {
         })
     }
 
-    fn newcomer(self: &Arc<Self>) -> Arc<ConnectionPlace> {
+    fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionPlace> {
         let mut newcomers = lock(&self.newcomers);
         newcomers.last += 1;
         let number = newcomers.last;
         let holder = Mutex::new(Holder::Newcomer);
         let place =
             Arc::new(ConnectionPlace { places: self.clone(), number, holder, makes_room: Notify::new() });
-        newcomers.places.insert(number, Arc::downgrade(&place));
+        let queue =
+            if address_serves == Role::Node { &mut newcomers.among_peers } else { &mut newcomers.elsewhere };
+        queue.insert(number, Arc::downgrade(&place));
         place
     }
 
-    /// Returns whether there was a newcomer.
-    fn close_oldest_newcomer(&self) -> bool {
-        let oldest = lock(&self.newcomers).places.pop_first();
+    /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
+    fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
+        let mut newcomers = lock(&self.newcomers);
+        // Who cannot be a peer displaces one that may be only if there are more of them than peers need.
+        let may_displace = address_serves == Role::Node || newcomers.among_peers.len() > self.kept;
+        let oldest = match newcomers.elsewhere.pop_first() {
+            None if may_displace => newcomers.among_peers.pop_first(),
+            oldest => oldest,
+        };
+        // A place that is dropped takes the lock.
+        drop(newcomers);
         let place = oldest.and_then(|(_, place)| place.upgrade());
         place.inspect(|place| place.makes_room.notify_one()).is_some()
     }
@@ -153,12 +171,45 @@ impl ConnectionPlace {
     }
 
     fn forget_newcomer(&self) {
-        lock(&self.places.newcomers).places.remove(&self.number);
+        let mut newcomers = lock(&self.places.newcomers);
+        newcomers.among_peers.remove(&self.number);
+        newcomers.elsewhere.remove(&self.number);
     }
 }
 
 impl Drop for ConnectionPlace {
     fn drop(&mut self) {
         self.forget_newcomer();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn newcomers_at_the_address_for_peers_make_room_last() {
+        use Role::{Monitor, Node, Operator};
+        // What the addresses of the newcomers serve, the oldest first; that of the next connection; and who makes room for it.
+        for (waiting, next, expected) in [
+            (&[Node, Monitor, Operator][..], Node, Some(1)),
+            (&[Node, Operator], Operator, Some(1)),
+            (&[Node, Node], Node, Some(0)),
+            (&[Node, Node], Operator, None),
+            (&[Node, Node, Node], Monitor, Some(0)),
+        ] {
+            let places = Places::new(8);
+            let held: Vec<_> = waiting.iter().map(|serves| places.newcomer(*serves)).collect();
+            assert_eq!(places.close_oldest_newcomer(next), expected.is_some(), "{waiting:?} {next}");
+            let closes = held.iter().position(|place| place.must_make_room().now_or_never().is_some());
+            assert_eq!(closes, expected, "{waiting:?} {next}");
+        }
+    }
+
+    #[test]
+    fn clients_leave_six_connections_for_each_of_sixteen_peers() {
+        assert_eq!(Places::new(800).for_clients.available_permits(), 800 - 6 * 16);
     }
 }
