@@ -74,9 +74,10 @@ async fn answer(
         Err(error) => return Failure(error.status(), error.to_string()).into_response(),
     };
     let answered = match method {
-        // This program has no pages. A browser would send the `POST` of any other page without asking.
-        Method::POST if headers.contains_key(ORIGIN) => {
-            Err(Failure(StatusCode::FORBIDDEN, "a web page may not add a member".to_owned()))
+        // This program has no pages. A browser sends the `POST` of any other page without asking, and every method
+        // of a page whose name now points to this node (DNS rebinding).
+        Method::PUT | Method::POST | Method::DELETE if headers.contains_key(ORIGIN) => {
+            Err(Failure(StatusCode::FORBIDDEN, "a web page may change nothing here".to_owned()))
         }
         Method::PUT => put(&node, &uri, body).await,
         Method::GET => get(&node, &uri).await,

@@ -51,8 +51,10 @@ fn requests_that_are_not_understood_are_answered_with_what_there_is() {
         assert_eq!(cluster.status(1, "DELETE", path, ""), 400, "{path}");
     }
     assert_eq!(cluster.status(1, "POST", "/2", "not a URL"), 400);
-    let of_a_page = cluster.client(1).request_with("POST", "/2", "origin: http://localhost:9\r\n", &url);
-    assert_eq!(of_a_page.expect("an answer").status, 403);
+    for method in ["PUT", "POST", "DELETE"] {
+        let of_a_page = cluster.client(1).request_with(method, "/2", "origin: http://localhost:9\r\n", &url);
+        assert_eq!(of_a_page.expect("an answer").status, 403, "{method}");
+    }
     assert_eq!(cluster.status(1, "GET", "/key?consistency=perhaps", ""), 400);
     for key in ["/key?x=1", "/key?x=2", "/key"] {
         assert_eq!(cluster.status(1, "PUT", key, key), 204);
