@@ -1,9 +1,10 @@
-//! The address for clients.
+//! The addresses for clients and metrics.
 
 use openraft_node::api::LEADER_HEADER;
-use openraft_node::{Client, NodeStatus};
+use openraft_node::axum::Router;
+use openraft_node::{Client, NodeStatus, Role};
 
-use super::{LONG, Shows, builder};
+use super::{LONG, Shows, builder, text, tokens};
 use crate::shared::{Words, addresses, end};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,4 +42,22 @@ async fn a_node_that_joins_by_the_address_for_clients_is_told_so() {
     tokio::time::timeout(LONG, told).await.unwrap();
     assert_eq!(member.raft_node().status().members.len(), 1);
     end([joiner, member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_monitor_gets_the_probes_of_the_application_and_none_of_its_other_routes() {
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
+    let builder = builder(dir.path(), 1, &list[..1]).token(tokens(dir.path())).listen_metrics(&list[1].1);
+    let builder = builder.probe_paths("/alive", "/able", "/about");
+    let node = builder.routes(|_| Router::new().fallback(async || "its own")).start().await.unwrap();
+    for (address, role) in [(node.address(), Role::Monitor), (list[1].1.as_str(), Role::Node)] {
+        let shows = Shows::default().token(role);
+        for asked in ["GET /alive", "GET /able"] {
+            assert_eq!(text(&shows.ask(address, asked).await), "its own", "{asked} as {role}");
+        }
+        for asked in ["POST /alive", "GET /alive/more", "GET /data"] {
+            assert_eq!(shows.ask(address, asked).await.status, 403, "{asked} as {role}");
+        }
+    }
+    end([node]).await;
 }
