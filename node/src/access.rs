@@ -23,6 +23,7 @@ use tokio::task::futures::TaskLocalFuture;
 use crate::served::refusal;
 use crate::{Role, Token, TokenHolder};
 pub(crate) use origins::Origins;
+use origins::Server;
 pub(crate) use probes::{Probe, ProbePaths};
 
 /// How long the rest of a refused request is read.
@@ -137,9 +138,10 @@ impl Gate {
     /// [`Caller`], and the credentials are that server's matter.
     pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
         let caller = request.extensions().get::<Caller>();
+        let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
         let verdict = caller
             .map_or(Ok(()), |caller| caller.needs(needed))
-            .and_then(|()| self.origins.judge(request, needed).map_err(Denied::Forbidden));
+            .and_then(|()| self.origins.judge(request, needed, server).map_err(Denied::Forbidden));
         if needed == Role::Operator {
             let by = caller
                 .map_or_else(|| "a client of the application's own server".to_owned(), Caller::to_string);

@@ -22,12 +22,20 @@ pub(crate) struct Origins {
     pub(crate) unguarded_at: Option<String>,
 }
 
+/// The server that has taken a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Server {
+    OfNode,
+    /// The node knows neither its names nor the credentials that it asks for.
+    OfApplication,
+}
+
 impl Origins {
     /// Checks a request for a route that needs this role.
     ///
     /// # Errors
     /// The reason for a refusal.
-    pub(crate) fn judge<B>(&self, request: &Request<B>, needed: Role) -> Result<(), String> {
+    pub(crate) fn judge<B>(&self, request: &Request<B>, needed: Role, server: Server) -> Result<(), String> {
         if request.method().is_safe() {
             return Ok(());
         }
@@ -48,7 +56,9 @@ impl Origins {
         let origin = origin.unwrap_or("another origin");
         let is_trusted =
             self.trusted.iter().any(|trusted| trusted.trim_end_matches('/').eq_ignore_ascii_case(origin));
-        if is_trusted || is_own && !(needed.includes(Role::Operator) && self.may_be_rebound(origin)) {
+        let is_doubted =
+            server == Server::OfNode && needed.includes(Role::Operator) && self.may_be_rebound(origin);
+        if is_trusted || is_own && !is_doubted {
             return Ok(());
         }
         Err(format!(
@@ -87,7 +97,7 @@ mod tests {
                 request = request.header(name, value);
             }
         }
-        origins.judge(&request.body(()).unwrap(), needed).is_ok()
+        origins.judge(&request.body(()).unwrap(), needed, Server::OfNode).is_ok()
     }
 
     #[test]

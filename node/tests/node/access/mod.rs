@@ -194,3 +194,20 @@ async fn roles_for_certificates_are_refused_while_plain_text_is_accepted() {
     let error = builder(dir.path(), 1, &list).tls(tls).start().await.unwrap_err();
     assert!(error.to_string().contains("need the TLS mode `require`"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_on_the_applications_own_server_gives_orders_under_any_name() {
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(1));
+    let node = builder(dir.path(), 1, &list).start().await.unwrap();
+    node.ready().await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let own = listener.local_addr().unwrap().to_string();
+    tokio::spawn(openraft_node::axum::serve(listener, node.raft_node().admin_routes()).into_future());
+
+    let page = |site| Shows::default().header("origin", "http://desk.example").header("sec-fetch-site", site);
+    let answer = page("same-origin").ask(&own, "POST /snapshot").await;
+    assert!(answer.status.is_success(), "{answer:?}");
+    assert_eq!(page("cross-site").ask(&own, "POST /snapshot").await.status, 403);
+    assert_eq!(page("same-origin").ask(node.address(), "POST /node/v1/snapshot").await.status, 403);
+    end([node]).await;
+}
