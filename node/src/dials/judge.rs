@@ -15,7 +15,7 @@ use crate::census::is_quorum;
 const FAILING_FOR: Duration = Duration::from_secs(5);
 /// A node hands a group over at most once in this time.
 const ONCE_IN: Duration = Duration::from_secs(60);
-/// The pause after a transfer that has failed. Writes wait during each attempt.
+/// The pause after the first transfer that has failed. It doubles up to [`ONCE_IN`], because writes wait during each attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a leader stays, although voters cannot dial it.
@@ -72,16 +72,24 @@ impl Complaints {
     }
 }
 
-/// The transfers that this node has begun in the last minute, by group.
+/// The last transfer of each group that this node has lately tried to hand over.
 #[derive(Default)]
-pub(super) struct Transfers(BTreeMap<u64, Begun>);
+pub(super) struct Transfers(BTreeMap<u64, Transfer>);
 
-struct Begun {
+struct Transfer {
+    /// When it has ended; until then, when it has begun.
     at: Timestamp,
     /// The term in which this node led. If it still leads in that term, the transfer has failed.
     term: u64,
     /// How many have failed before.
-    failed: u64,
+    failed: u32,
+}
+
+impl Transfer {
+    /// How long the next attempt waits, if this one has failed.
+    fn pause(&self) -> Duration {
+        RETRY_AFTER.saturating_mul(2_u32.saturating_pow(self.failed)).min(ONCE_IN)
+    }
 }
 
 impl Transfers {
@@ -94,19 +102,30 @@ impl Transfers {
         term: u64,
         targets: &[u64],
     ) -> Result<u64, Stay> {
-        let failed = match self.0.get(&group).filter(|last| now.since(last.at) < ONCE_IN) {
-            None => 0,
-            Some(last) if last.term != term => return Err(Stay::Lately),
-            Some(last) if now.since(last.at) < RETRY_AFTER => return Err(Stay::TransferFailed),
-            Some(last) => last.failed + 1,
+        let failed = match self.0.get(&group) {
+            Some(last) if last.term == term && now.since(last.at) < last.pause() => {
+                return Err(Stay::TransferFailed);
+            }
+            Some(last) if last.term == term => last.failed.saturating_add(1),
+            Some(last) if now.since(last.at) < ONCE_IN => return Err(Stay::Lately),
+            _ => 0,
         };
-        let turn = group.wrapping_add(failed).checked_rem(targets.len() as u64).ok_or(Stay::NoTarget)?;
-        self.0.insert(group, Begun { at: now, term, failed });
+        let turn =
+            group.wrapping_add(failed.into()).checked_rem(targets.len() as u64).ok_or(Stay::NoTarget)?;
+        self.0.insert(group, Transfer { at: now, term, failed });
         Ok(targets[turn as usize])
     }
 
+    /// The transfer of `group` has ended, with or without success.
+    pub(super) fn end(&mut self, now: Timestamp, group: u64) {
+        if let Some(transfer) = self.0.get_mut(&group) {
+            transfer.at = now;
+        }
+    }
+
+    /// Keeps a transfer beyond the longest pause, or the pauses would begin again with the shortest.
     pub(super) fn forget_old(&mut self, now: Timestamp) {
-        self.0.retain(|_, begun| now.since(begun.at) < ONCE_IN);
+        self.0.retain(|_, last| now.since(last.at) < 2 * ONCE_IN);
     }
 }
 
@@ -203,7 +222,25 @@ mod tests {
             assert_eq!(transfers.begin(at(now), group, term, &[2, 3]), expected, "group {group} at {now}");
             transfers.forget_old(at(now));
         }
-        transfers.forget_old(at(125));
+        transfers.forget_old(at(185));
         assert!(transfers.0.is_empty());
+    }
+
+    #[test]
+    fn the_pause_after_a_failed_transfer_begins_at_its_end_and_doubles_up_to_a_minute() {
+        let (mut transfers, mut now, mut pauses) = (Transfers::default(), 0, Vec::new());
+        transfers.begin(at(now), 0, 1, &[2]).unwrap();
+        for _ in 0..40 {
+            let ended = now + 7;
+            transfers.end(at(ended), 0);
+            let mut begins = |second: &u64| {
+                transfers.forget_old(at(*second));
+                transfers.begin(at(*second), 0, 1, &[2]).is_ok()
+            };
+            now = (ended..ended + 100).find(&mut begins).unwrap();
+            pauses.push(now - ended);
+        }
+        assert_eq!(pauses[..4], [5, 10, 20, 40]);
+        assert_eq!(pauses[4..], [60; 36]);
     }
 }

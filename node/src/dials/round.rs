@@ -81,9 +81,13 @@ impl Rounds {
                 self.dial_and_ask(cluster_id).await;
                 self.ties.update(&weak.upgrade()?);
                 let transfers = self.decide().into_iter();
-                let transfers = transfers.map(|(group, to)| hand_over(weak.clone(), group, to).boxed());
+                let transfers = transfers
+                    .map(|(group, to)| hand_over(weak.clone(), group, to).map(move |()| group).boxed());
                 let transfers: Vec<_> = transfers.collect();
-                stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
+                let mut ended = stream::iter(transfers).buffer_unordered(AT_ONCE);
+                while let Some(group) = ended.next().await {
+                    self.transfers.end(self.env.now(), group);
+                }
             }
             next = begun + if self.dials.lock().undialled().is_empty() { CALM } else { TROUBLED };
         }
