@@ -20,6 +20,7 @@ mod ties;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use openraft_engine::ClusterId;
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,9 @@ pub(crate) struct Report {
     cluster_id: Option<ClusterId>,
     /// By the node that was dialled.
     dials: BTreeMap<u64, Dial>,
+    /// How long its last round of dials took.
+    #[serde(default)]
+    round: Duration,
 }
 
 /// What a node knows of dials. All clones are the same.
@@ -60,7 +64,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     pub(crate) fn dial_report(&self) -> Report {
-        let dials = self.host().dials.lock().dials(self.host().env.now());
-        Report { id: self.replica().node_id, cluster_id: self.replica.cluster_id(), dials }
+        let (id, cluster_id) = (self.replica().node_id, self.replica.cluster_id());
+        let known = self.host().dials.lock();
+        Report { id, cluster_id, dials: known.dials(self.host().env.now()), round: known.round }
     }
 }

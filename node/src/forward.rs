@@ -88,14 +88,14 @@ impl Forwarder {
         self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
     }
 
-    /// Asks the node at `address` whom it could dial.
+    /// Asks the node at `address` whom it could dial. `within` begins when there is a connection.
     pub(crate) async fn ask_for_dials(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
-        self.regular.ask(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+        self.regular.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
     }
 
     /// The same on a new connection, to find out whether one can be made.
     pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
-        self.questions.ask(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+        self.questions.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.

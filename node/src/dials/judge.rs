@@ -43,10 +43,11 @@ impl Stay {
 pub(super) struct Complaints(BTreeMap<u64, BTreeSet<u64>>);
 
 impl Complaints {
-    /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago.
+    /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago, plus the time
+    /// that a round of their node takes.
     pub(super) fn about(me: u64, heard: &BTreeMap<u64, Heard>, now: Timestamp, just: Duration) -> Self {
-        let complaints = heard.iter().filter_map(|(id, Heard { at, dials })| {
-            let is_new = |dial: &Dial| dial.age.saturating_add(now.since(*at)) <= just;
+        let complaints = heard.iter().filter_map(|(id, Heard { at, dials, round })| {
+            let is_new = |dial: &Dial| dial.age.saturating_add(now.since(*at)) <= just.saturating_add(*round);
             dials.get(&me).filter(|dial| is_new(dial) && dial.failing_for >= FAILING_FOR)?;
             let connected = dials.iter().filter(|(_, dial)| is_new(dial) && dial.connected);
             Some((*id, connected.map(|(to, _)| *to).chain([*id]).collect()))
@@ -151,7 +152,7 @@ mod tests {
         let of = |&(id, failing_for, connected): &Said| {
             let others = (2..=6).filter(|to| *to != id).map(|to| (to, dial(connected.contains(&to), 0, 0)));
             let dials = others.chain([(1, dial(failing_for == 0, 0, failing_for))]).collect();
-            (id, Heard { at: at(100), dials })
+            (id, Heard { at: at(100), dials, round: Duration::ZERO })
         };
         said.iter().map(of).collect()
     }
@@ -202,6 +203,16 @@ mod tests {
         assert_eq!(targets(voters, &heard, 106), Err(Stay::TooFew));
         heard.get_mut(&2).unwrap().dials.insert(3, dial(true, 3, 0));
         assert_eq!(targets(voters, &heard, 103), Ok(vec![2]));
+    }
+
+    #[test]
+    fn the_dials_of_a_node_with_slow_rounds_count_until_it_can_have_repeated_them() {
+        let (voters, mut heard): (&[&[u64]], _) = (&[&[1, 2, 3]], heard(&[(2, 20, &[3]), (3, 20, &[2])]));
+        let slow = heard.get_mut(&2).unwrap();
+        slow.round = Duration::from_secs(20);
+        slow.dials.insert(1, dial(false, 22, 20));
+        assert_eq!(targets(voters, &heard, 103), Ok(vec![2, 3]));
+        assert_eq!(targets(voters, &heard, 104), Err(Stay::TooFew));
     }
 
     #[test]

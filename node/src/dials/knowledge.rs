@@ -22,6 +22,8 @@ pub(super) struct Dial {
 pub(super) struct Heard {
     pub(super) at: Timestamp,
     pub(super) dials: BTreeMap<u64, Dial>,
+    /// How long its last round took. It repeats no dial sooner.
+    pub(super) round: Duration,
 }
 
 struct Attempt {
@@ -40,6 +42,8 @@ impl Attempt {
 #[derive(Default)]
 pub(crate) struct Knowledge {
     own: BTreeMap<u64, Attempt>,
+    /// How long the last round of dials and questions took.
+    pub(super) round: Duration,
     /// The nodes that have answered the last question, perhaps on a connection that was opened long ago.
     pub(super) heard: BTreeMap<u64, Heard>,
     /// Why this node still leads, although others cannot dial it.
@@ -135,7 +139,7 @@ mod tests {
             );
             assert_eq!(known.why_cut_off(1).is_some(), !failing_for.is_zero(), "at {now}");
         }
-        known.heard.insert(1, Heard { at: at(26), dials: BTreeMap::new() });
+        known.heard.insert(1, Heard { at: at(26), dials: BTreeMap::new(), round: Duration::ZERO });
         assert_eq!((known.why_cut_off(1), known.waiting_for().len()), (None, 1), "an old connection works");
     }
 
@@ -157,7 +161,7 @@ mod tests {
         let mut known = Knowledge::default();
         let failed = Dial { connected: false, age: Duration::ZERO, failing_for: Duration::ZERO };
         known.note_dial(at(0), 1, true, None);
-        known.heard.insert(2, Heard { at: at(0), dials: [(1, failed)].into() });
+        known.heard.insert(2, Heard { at: at(0), dials: [(1, failed)].into(), round: Duration::ZERO });
         assert_eq!(known.undialled(), [1].into());
         known.plan_dials(&[1].into(), &[1].into());
         assert_eq!(known.undialled(), [].into(), "node 2 has left");

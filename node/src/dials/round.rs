@@ -24,7 +24,8 @@ use crate::{NodeTypeConfig, RaftNode};
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const CALM: Duration = Duration::from_secs(3);
 const TROUBLED: Duration = Duration::from_secs(1);
-/// How long a connection and its answer may take together, unless the election timeout is longer.
+/// How long an answer may take, unless the election timeout is longer. The dialer has its own limits for the connection, because a
+/// name may have several addresses.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How many groups are handed over at the same time, and in one round. The next round has newer reports.
 const AT_ONCE: usize = 64;
@@ -59,7 +60,7 @@ struct Rounds {
     env: Env,
     forwarder: Forwarder,
     dials: Dials,
-    /// The time for each dial and each question.
+    /// The time for each answer.
     within: Duration,
     ties: Ties,
     transfers: Transfers,
@@ -94,6 +95,7 @@ impl Rounds {
     }
 
     async fn dial_and_ask(&self, cluster_id: ClusterId) {
+        let begun = self.env.now();
         let known = self.ties.addresses.keys().copied().collect();
         let due = self.dials.lock().plan_dials(&known, &self.ties.leaders);
         let mut work = Vec::new();
@@ -104,6 +106,7 @@ impl Rounds {
             }
         }
         join_all(work).await;
+        self.dials.lock().round = self.env.now().since(begun);
     }
 
     async fn dial(&self, cluster_id: ClusterId, id: u64, address: &str) {
@@ -123,15 +126,15 @@ impl Rounds {
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
         let mut known = self.dials.lock();
         match dials_of(id, cluster_id, answer) {
-            Ok(dials) => known.heard.insert(id, Heard { at: self.env.now(), dials }),
+            Ok((dials, round)) => known.heard.insert(id, Heard { at: self.env.now(), dials, round }),
             Err(_) => known.heard.remove(&id),
         };
     }
 
     /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters complain.
     fn decide(&mut self) -> Vec<(u64, u64)> {
-        // A round of the voter and one of this node may each have waited for a silent node.
-        let (now, just) = (self.env.now(), 2 * self.within + TROUBLED);
+        // The reports have aged during this round. A voter pauses between its rounds, and its present one may be slower than the last.
+        let (now, just) = (self.env.now(), self.dials.lock().round.max(self.within) + TROUBLED + self.within);
         let complaints = Complaints::about(self.me, &self.dials.lock().heard, now, just);
         self.transfers.forget_old(now);
         let (mut handed, mut stays) = (Vec::new(), BTreeMap::<Stay, BTreeSet<u64>>::new());
@@ -193,24 +196,24 @@ async fn hand_over<C: NodeTypeConfig>(node: WeakNode<C>, group: u64, to: u64) {
     }
 }
 
-/// The dials of the node `id`, if that node has answered. The error follows its address in a sentence.
+/// The dials of the node `id` and the time of its last round, if that node has answered. The error follows its address in a sentence.
 fn dials_of(
     id: u64,
     cluster_id: ClusterId,
     answer: Result<Answer, NoAnswer>,
-) -> Result<BTreeMap<u64, Dial>, String> {
+) -> Result<(BTreeMap<u64, Dial>, Duration), String> {
     let answer = answer.map_err(|error| error.to_string())?;
     if let Ok(report) = serde_json::from_slice::<Report>(&answer.body) {
         return match report.cluster_id == Some(cluster_id) {
-            true if report.id == id => Ok(report.dials),
+            true if report.id == id => Ok((report.dials, report.round)),
             true => Err(format!("is the address of node {}", report.id)),
             false => Err("is the address of a node that is not in this cluster".to_owned()),
         };
     }
     match ErrorBody::of(&answer.body) {
         // An earlier release, with the routes for clients or without them.
-        Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(BTreeMap::new()),
-        None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(BTreeMap::new()),
+        Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(Default::default()),
+        None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(Default::default()),
         Some(error) => Err(format!("answers: {}", error.message)),
         None => Err(format!("answers {}, which is not a node's answer", answer.status)),
     }
@@ -219,12 +222,14 @@ fn dials_of(
 #[cfg(all(test, feature = "routes"))]
 mod tests {
     use axum::{Json, Router};
+    use openraft_client::exchange::{Connect, HttpVersion, Stream};
     use openraft_network_http::Dialer;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
     /// What comes of a dial of node 2 of the cluster 5, if `server` listens at its address.
-    async fn dialled(server: Router) -> Result<BTreeMap<u64, Dial>, String> {
+    async fn dialled(server: Router) -> Result<(BTreeMap<u64, Dial>, Duration), String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, long) = (listener.local_addr().unwrap().to_string(), Duration::from_secs(60));
         tokio::spawn(axum::serve(listener, server).into_future());
@@ -235,7 +240,12 @@ mod tests {
     #[tokio::test]
     async fn a_dial_succeeds_if_the_node_that_is_meant_answers_or_one_of_an_earlier_release() {
         let node = |id, cluster| {
-            let report = Json(Report { id, cluster_id: Some(ClusterId(cluster)), dials: BTreeMap::new() });
+            let report = Json(Report {
+                id,
+                cluster_id: Some(ClusterId(cluster)),
+                dials: BTreeMap::new(),
+                round: Duration::ZERO,
+            });
             Router::new().fallback(async move || report)
         };
         let other = |status, body: &'static str| Router::new().fallback(async move || (status, body));
@@ -251,10 +261,37 @@ mod tests {
             (other(StatusCode::NOT_FOUND, "<html>"), Some("404")),
         ] {
             match (dialled(server).await, failure) {
-                (Ok(dials), None) if dials.is_empty() => {}
+                (Ok((dials, _)), None) if dials.is_empty() => {}
                 (Err(why), Some(words)) if why.contains(words) => {}
                 (found, _) => panic!("{found:?} instead of {failure:?}"),
             }
+        }
+    }
+
+    /// Connects to a node of an earlier release, under a name whose first address drops packets.
+    struct SecondAddress;
+
+    #[async_trait::async_trait]
+    impl Connect for SecondAddress {
+        async fn connect(&self, _: &str, _: HttpVersion) -> Result<Box<dyn Stream>, String> {
+            tokio::time::sleep(2 * ANSWER_WITHIN).await;
+            let (near, mut far) = tokio::io::duplex(1024);
+            tokio::spawn(async move {
+                while far.read(&mut [0; 1024]).await.is_ok_and(|read| read > 0) {
+                    far.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+                }
+            });
+            Ok(Box::new(near))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_may_take_as_long_as_the_dialer_allows() {
+        let forwarder = Forwarder::new(Env::tokio(), SecondAddress, None);
+        let dialled = forwarder.dial("node:1", ANSWER_WITHIN).await;
+        let asked = forwarder.ask_for_dials("node:1", ANSWER_WITHIN).await;
+        for answer in [dialled, asked] {
+            assert_eq!(dials_of(2, ClusterId(5), answer), Ok(Default::default()));
         }
     }
 }
