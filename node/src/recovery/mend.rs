@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
-use openraft_engine::{LogIdOptionExt, SavedVote};
+use openraft_engine::SavedVote;
 
 use super::plan::{Fate, Kept, Plan, SnapshotStep};
 use crate::GROUP;
@@ -32,21 +32,19 @@ async fn mend(store: &Store, group: u64, kept: &Kept, sources: &[Store]) -> Resu
     if *snapshot == SnapshotStep::Keep && purge.is_none() && fills.is_empty() && cut.is_empty() {
         return Ok(());
     }
+    let (log, found) = (store.log(group), examine(store, group, None).await);
+    if found.replacing_snapshot().is_some() {
+        // This comes first, because only the snapshot shows that these entries do not count.
+        flushed(|io| log.truncate(found.end_of_log(), io)).await?;
+    }
     if *snapshot != SnapshotStep::Keep {
         store.snapshots(group).remove_all().await?;
     }
     if let SnapshotStep::TakeFrom(source) = snapshot {
         copy_snapshot(&sources[*source], store, group).await?;
     }
-    let log = store.log(group);
-    let found = examine(store, group, None).await;
-    let replacing = found.replacing_snapshot();
-    if replacing.is_some() {
-        // A purge alone would keep the entries behind the snapshot, which do not follow it.
-        flushed(|io| log.truncate(found.purged.next_index(), io)).await?;
-    }
-    if let Some(upto) = replacing.or(*purge) {
-        flushed(|io| log.purge(upto, io)).await?;
+    if let Some(upto) = purge {
+        flushed(|io| log.purge(*upto, io)).await?;
     }
     for (indexes, source) in fills {
         copy_entries(&sources[*source], store, group, indexes.clone()).await?;

@@ -270,18 +270,22 @@ impl GroupExamination {
         self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))
     }
 
-    /// The last entry of a snapshot, sound or damaged, to which the log does not lead. From that index on, the log counts for
-    /// nothing, even if it has entries of a later leader.
+    /// The last entry of a snapshot, sound or damaged, to which the log does not lead.
     pub(super) fn replacing_snapshot(&self) -> Option<Id> {
         self.snapshot.filter(|covered| {
             covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
         })
     }
 
-    /// The index after the last entry of the log that counts.
-    fn end_of_log(&self) -> u64 {
-        let replaced_from = self.replacing_snapshot().map_or(u64::MAX, |covered| covered.index);
-        self.last_log_id.next_index().min(replaced_from)
+    /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ from the true one
+    /// anywhere behind what it knew to be committed, and behind the entries of the snapshot's last leader.
+    pub(super) fn end_of_log(&self) -> u64 {
+        let end = self.last_log_id.next_index();
+        let Some(covered) = self.replacing_snapshot() else { return end };
+        let of_that_leader = self.leader_starts.iter().position(|start| start.leader_id == covered.leader_id);
+        let agrees = of_that_leader.map(|at| self.leader_starts.get(at + 1).map_or(end, |next| next.index));
+        let committed = self.committed.filter(|hint| self.in_log(hint.index) == Some(*hint));
+        committed.max(self.purged).next_index().max(agrees.unwrap_or(0)).min(covered.index)
     }
 
     fn in_log(&self, index: u64) -> Option<Id> {

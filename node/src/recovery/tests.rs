@@ -232,8 +232,11 @@ fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_la
 #[test]
 fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
     let replaced = || log(0, 20).next_term(10).with_damaged_snapshot(15);
-    let cut = Kept { snapshot: SnapshotStep::Remove, last: id(2, 14), cut: 15..16, ..upto(14) };
-    assert_eq!(fate(replaced(), None), Fate::Kept(cut));
+    let cut = |last| Fate::Kept(Kept { snapshot: SnapshotStep::Remove, cut: last + 1..16, ..upto(last) });
+    assert_eq!(fate(replaced(), None), cut(9), "the entries of term 2 were never committed");
+    let of_another_leader =
+        GroupExamination { snapshot: Some(id(3, 15)), committed: Some(id(1, 4)), ..replaced() };
+    assert_eq!(fate(of_another_leader, None), cut(4));
     let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
     assert_eq!(fate(replaced(), Some(log(0, 15).with_snapshot(15))), Fate::Kept(taken));
 }
