@@ -31,7 +31,7 @@ const LEAST_RATE: u64 = 8 << 10;
 const ENDED_BEHIND: Duration = Duration::from_secs(30);
 /// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients hold. The buffers
 /// of a connection are larger than that.
-const FREE_BYTES: usize = 16 << 10;
+pub(crate) const FREE_BYTES: usize = 16 << 10;
 /// How much of a refused body is read and thrown away. A client that is still sending when its connection closes may never see
 /// the answer.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;

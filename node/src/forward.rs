@@ -12,7 +12,9 @@ use openraft_engine::{ClusterId, ClusterVersion};
 use openraft_network_http::KNOWN_VERSION_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
+use crate::bodies::FREE_BYTES;
 use crate::dials::DIALS_PATH;
 use crate::order::Outcome;
 use crate::whois::{self, Found};
@@ -64,6 +66,8 @@ pub(crate) struct Forwarder {
     /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused one does not delay
     /// the shutdown of the other node.
     regular: Exchange,
+    /// The memory for large orders that wait for the leader's answer, in bytes: all of it, and what is free.
+    room: (u32, Arc<Semaphore>),
 }
 
 impl Forwarder {
@@ -74,7 +78,14 @@ impl Forwarder {
             orders: exchange(Connections::Shared),
             questions: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
+            room: (0, Arc::new(Semaphore::new(0))),
         }
+    }
+
+    /// Lets large orders that are under way take this many bytes together. One that is alone may be larger.
+    pub(crate) fn with_room(self, bytes: u64) -> Self {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        Self { room: (bytes, Arc::new(Semaphore::new(bytes as usize))), ..self }
     }
 
     /// Asks who listens at `address`.
@@ -119,6 +130,14 @@ impl Forwarder {
         address: Address,
         order: &[u8],
     ) -> Outcome {
+        let (room, free) = &self.room;
+        let bytes = if order.len() > FREE_BYTES { u32::try_from(order.len()).unwrap_or(u32::MAX) } else { 0 };
+        let Ok(_held) = free.try_acquire_many(bytes.min(*room)) else {
+            return Outcome::Overloaded(format!(
+                "other writes that wait for the leader {target} take the {room} bytes that are for all of them: try again \
+                 after a pause, or raise memory_budget_bytes"
+            ));
+        };
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
         body.extend_from_slice(order);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
@@ -173,7 +192,29 @@ fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, poll};
+    use openraft_network_http::Dialer;
+
     use super::*;
+
+    #[tokio::test]
+    async fn large_orders_that_wait_for_a_silent_leader_take_no_more_than_their_room() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = silent.local_addr().unwrap().to_string();
+        let dialer = Dialer::new(None, Duration::from_secs(60));
+        let forwarder = Forwarder::new(Env::tokio(), dialer, None).with_room(100_000);
+        let (address, order) =
+            (Address { to: 1, cluster_id: ClusterId(1), within_ms: 60_000 }, vec![0; 200_000]);
+        let send = |bytes: usize| forwarder.send(&target, None, address, &order[..bytes]).boxed();
+
+        let mut first = send(60_000);
+        assert!(poll!(&mut first).is_pending());
+        assert!(matches!(send(60_000).now_or_never(), Some(Outcome::Overloaded(_))));
+        drop(first);
+        let mut alone = send(200_000);
+        assert!(poll!(&mut alone).is_pending());
+        assert!(send(FREE_BYTES).now_or_never().is_none(), "a small one is sent anyway");
+    }
 
     #[test]
     fn an_address_never_takes_more_than_the_room_it_is_given() {

@@ -344,7 +344,8 @@ impl<C: NodeTypeConfig> Starting<C> {
             tls: self.settings.tls.clone(),
             transfers: self.network.transfers.clone(),
             disk,
-            forwarder: self.forwarder(),
+            // A leader uses this half of the budget for what it sends to its followers.
+            forwarder: self.forwarder().with_room(self.settings.config.memory_budget_bytes / 2),
             dials: self.dials.clone(),
             gate: self.gate.clone(),
             room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),

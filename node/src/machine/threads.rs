@@ -17,7 +17,7 @@ pub(super) struct Pool(LazyLock<Runtime>);
 
 /// For what changes a state.
 pub(super) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply")));
-/// For what looks at a state. However many of these threads clients keep busy, the other groups still apply.
+/// For what looks at a state. If queries keep all of these threads busy, a group stops applying only while it waits for one itself.
 pub(super) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-query")));
 
 /// Only the blocking threads of this runtime are used.
