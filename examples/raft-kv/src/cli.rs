@@ -72,7 +72,7 @@ pub(crate) enum Command {
                                 <--cluster <CLUSTER>|--join <JOIN>>",
         after_long_help = HTTP_HELP
     )]
-    Serve(ServeOptions),
+    Serve(Box<ServeOptions>),
     /// Set a key.
     Put(PutOptions),
     /// Print the value of a key.
