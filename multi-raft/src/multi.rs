@@ -71,7 +71,8 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it has led them for five
     /// minutes. Set it on all nodes. Default: no. See also [`MultiRaft::spread_leaders`].
     pub spread_leaders: bool,
-    /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group. Default: none.
+    /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group, and all replicas
+    /// [avoid them](openraft_core::Raft::avoid_as_leaders). It must not block. Default: none.
     pub undialled: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>,
     /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others follow it some seconds
     /// later. So one order of an operator raises all. Default: always the first version.

@@ -226,6 +226,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             Err(_) => drop(self.lock().restoring.remove(&group)),
         }
         let raft = started.map_err(|error| failed(error.to_string()))?;
+        raft.avoid_as_leaders(parts.undialled.clone());
         let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
         if start == Start::Founding {
             let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);

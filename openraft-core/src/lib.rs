@@ -80,6 +80,7 @@
 //! - `journey` reports how far each write has come on this node, with a span for each. [`WriteTimes`] says how long writes take.
 //! - `state_hash` compares the states of the nodes, and `leadership` informs the application about its leader.
 
+mod avoided;
 mod batches;
 mod budget;
 mod caller;

@@ -13,6 +13,7 @@ use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
 use openraft_replication::SnapshotProvider as _;
 use tokio::sync::{Mutex, oneshot, watch};
 
+use crate::avoided::Avoided;
 use crate::budget::{Budget, NoRoom, Reservation};
 use crate::caller::{Answer, WriteCaller};
 use crate::gate::Gate;
@@ -94,6 +95,8 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) metrics: watch::Receiver<RaftMetrics<C>>,
     /// Whether the committed membership requires the token.
     pub(crate) requires_token: Arc<AtomicBool>,
+    /// Names the nodes that should not lead.
+    pub(crate) avoided: Avoided<C::NodeId>,
     /// Whether the state machine keeps client sessions.
     pub(crate) keeps_sessions: bool,
     /// Limits how many messages from peers may wait for the core.
@@ -346,7 +349,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Hands leadership to the voter `to`. With `None`, the target is the reachable voter that has the most of the log
-    /// (thesis 3.10). When it returns, this node no longer leads.
+    /// (thesis 3.10), [avoided](Self::avoid_as_leaders) ones last. When it returns, this node no longer leads.
     ///
     /// Writes that arrive meanwhile wait, at most for `election_timeout_min_ms`. If the transfer succeeds, they fail
     /// with [`WriteError::NotLeader`]; otherwise this node proposes them. Reads continue.

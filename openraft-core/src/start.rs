@@ -164,6 +164,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         });
 
         let fatal = Arc::new(OnceLock::new());
+        let avoided = Arc::new(OnceLock::new());
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let (write_times, last_snapshot) = (Counted::default(), LastSnapshot::default());
@@ -182,6 +183,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             state_machine,
             metrics: metrics_tx,
             requires_token: requires_token.clone(),
+            avoided: avoided.clone(),
             hooks: hooks.clone(),
             inbox: Owned(inbox.clone()),
             state_machine_done,
@@ -199,6 +201,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             snapshots,
             metrics,
             requires_token,
+            avoided,
             keeps_sessions,
             peer_messages: Gate::new(config.max_peer_messages),
             hooks,

@@ -3,7 +3,8 @@
 //! overriding the priorities. Both change only when campaigns and transfers begin.
 //!
 //! - In a cluster of three, the voter that refuses such a candidate campaigns without further waiting.
-//! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up.
+//! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up, unless it is
+//!   [avoided](Engine::avoid_as_leaders).
 //!
 //! A third rule keeps such a candidate from preventing all elections: see [`Engine::outrun`].
 
@@ -50,6 +51,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
+    /// Whether a report of `follower` may make this node hand over to it, because it has a higher priority.
+    pub fn prefers(&self, follower: NID) -> bool {
+        self.timing.preferred.is_some_and(|(id, _)| id == follower)
+    }
+
     /// Called after each report of `follower`. Hands over to it if it was preferred in the election of this leader, and has the
     /// leader's first entry.
     pub(super) fn hand_over_if_preferred(&mut self, now: Timestamp, follower: NID) {
@@ -59,7 +65,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         self.timing.preferred = None;
-        if now < until && leader.transfer.is_none() && self.membership().membership.is_voter(&follower) {
+        let may_lead = self.membership().membership.is_voter(&follower) && !self.avoided.contains(&follower);
+        if now < until && leader.transfer.is_none() && may_lead {
             self.begin_transfer(now, None, follower);
         }
     }

@@ -74,6 +74,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             config,
             commands: Vec::new(),
             rest: Default::default(),
+            avoided: Default::default(),
             checker: Default::default(),
         };
         if let Some(snapshot) = found.snapshot {

@@ -33,6 +33,7 @@ pub use state::RestartState;
 use state::{Role, State, Timing};
 pub use watchdog::{Stall, StepDown};
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
@@ -78,6 +79,8 @@ pub struct Engine<NID: NodeId, N: Node> {
     sizes: LogSizes,
     commands: Vec<Command<NID, N>>,
     rest: rest::LeaderRest<NID>,
+    /// See [`Engine::avoid_as_leaders`].
+    avoided: BTreeSet<NID>,
     /// Remembers earlier values, with which the invariants are checked if debug assertions are on.
     checker: check::Checker<NID>,
 }

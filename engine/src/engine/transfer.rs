@@ -1,6 +1,8 @@
 //! Transfer of leadership (thesis 3.10): the leader waits until the target has the whole log, and tells it to campaign.
 //! If the target does not take over in time, the leader continues.
 
+use std::collections::BTreeSet;
+
 use super::Engine;
 use super::state::{Role, Transfer};
 use crate::{
@@ -15,8 +17,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         matches!(&self.state.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
+    /// Names the nodes that should not lead, for example because nobody can connect to them. At first there are none. This node
+    /// does not hand over to them for their priority, and [`transfer_leader`](Self::transfer_leader) chooses one of them only if no
+    /// other voter answers. They can still be elected, or named as the target.
+    ///
+    /// It is enough to call this before `transfer_leader`, and before a report of a node that it [`prefers`](Self::prefers).
+    pub fn avoid_as_leaders(&mut self, nodes: BTreeSet<NID>) {
+        self.enter("avoid_as_leaders");
+        self.avoided = nodes;
+    }
+
     /// Hands leadership over to the voter `to`; if it is `None`, to the voter that has most of the log among those that
-    /// answer. Answers [`Reply::Transfer`]: `Ok` when this node no longer leads.
+    /// answer, [avoided](Self::avoid_as_leaders) ones last. Answers [`Reply::Transfer`]: `Ok` when this node no longer leads.
     ///
     /// The leader waits until the target has the whole log. Then it tells the target to campaign, without a pre-vote.
     /// If this node still leads after the shortest election timeout, it takes proposals again, and the answer is
@@ -46,7 +58,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.tell_target();
     }
 
-    /// The voter that was asked for, or the one that has most of the log. It must answer.
+    /// The voter that was asked for, or the one that has most of the log, if possible one that is not avoided. It must answer.
     fn transfer_target(&self, wanted: Option<NID>) -> Option<NID> {
         let Role::Leader(leader) = &self.state.role else { return None };
         let membership = &self.membership().membership;
@@ -55,7 +67,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             .iter()
             .filter(|(id, _)| membership.is_voter(id) && wanted.is_none_or(|wanted| wanted == **id))
             .filter(|(_, follower)| follower.reachable);
-        candidates.max_by_key(|(_, follower)| follower.matched.next_index()).map(|(id, _)| *id)
+        candidates
+            .max_by_key(|(id, follower)| (!self.avoided.contains(*id), follower.matched.next_index()))
+            .map(|(id, _)| *id)
     }
 
     /// Tells the target to campaign, once, when it has the whole log.

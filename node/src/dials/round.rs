@@ -1,6 +1,7 @@
 //! The task that dials the leaders, asks the other voters for their dials, and hands over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -35,6 +36,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
     pub(crate) fn start_dialling(&self) {
         let host = self.host();
+        let dials = host.dials.clone();
+        self.raft().avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
         let rounds = Rounds {
             me: self.replica().node_id,
             env: host.env.clone(),

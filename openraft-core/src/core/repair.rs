@@ -289,7 +289,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.trigger_snapshot();
         } else if self.engine.is_leader() {
             // If no voter can take over, this node remains the leader.
-            self.engine.transfer_leader(now, NOBODY, None);
+            self.transfer_leader(now, NOBODY, None);
         } else if !self.engine.is_promised(now) && !repair.installing && self.engine.misfit().is_none() {
             self.fetch_snapshot(first);
         }

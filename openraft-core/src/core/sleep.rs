@@ -85,7 +85,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
     fn with_work<V>(self, change: impl FnOnce(W) -> V) -> RaftCore<C, V> {
         let Self { config, me, env, engine, budget, tail, log, reader, factory, last_snapshot, .. } = self;
         let Self { state_machine, metrics, requires_token, hooks, inbox, state_machine_done, .. } = self;
-        let Self { sleepers, fatal, work, .. } = self;
+        let Self { avoided, sleepers, fatal, work, .. } = self;
         RaftCore {
             config,
             me,
@@ -99,6 +99,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
             state_machine,
             metrics,
             requires_token,
+            avoided,
             hooks,
             inbox,
             state_machine_done,

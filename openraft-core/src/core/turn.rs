@@ -279,7 +279,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             RaftMsg::TransferLeader { to, tx } => {
                 let token = self.token(Responder::Transfer(tx));
-                self.engine.transfer_leader(now, token, to);
+                self.transfer_leader(now, token, to);
             }
             RaftMsg::ReadIndex { request, tx } => {
                 let token = self.token(Responder::ReadIndex(tx));
@@ -337,7 +337,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 if self.work.stopping.is_none() {
                     self.work.stopping = Some(deadline);
                     // The end of the transfer, however it ends, lets the node stop.
-                    self.engine.transfer_leader(now, NOBODY, None);
+                    self.transfer_leader(now, NOBODY, None);
                 }
             }
         }
@@ -371,6 +371,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return;
         }
         let Some(update) = replication.outbox.take() else { return };
+        if self.engine.prefers(target) {
+            self.update_avoided();
+        }
         self.engine.handle_replication_report(now, update.report);
         if update.snapshot_moves {
             self.engine.handle_snapshot_progress(now, target, session);
@@ -381,7 +384,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if update.unreadable {
             tracing::warn!(id = %self.me.node_id, %target, "transferring leadership: this log lacks what a follower needs");
             // If no voter can take over, this node remains the leader.
-            self.engine.transfer_leader(now, NOBODY, None);
+            self.transfer_leader(now, NOBODY, None);
         }
     }
 

@@ -95,6 +95,15 @@ fn a_leader_stays_if_the_other_node_may_have_the_same_priority_or_catches_up_muc
 }
 
 #[test]
+fn a_leader_stays_if_the_node_of_higher_priority_is_avoided() {
+    let mut node = elected_in_place_of_another(0, ms(700));
+    assert!(node.engine.prefers(3) && !node.engine.prefers(2));
+    node.engine.avoid_as_leaders([3].into());
+    assert!(!takes_over(&mut node, 3) && !node.engine.holds_proposals());
+    assert!(!node.engine.prefers(3), "the driver need not name the avoided nodes again");
+}
+
+#[test]
 fn a_message_of_a_leader_cancels_the_handover() {
     let mut node = follower(&[1, 2, 3], 0, ms(700));
     node.vote_request(13, Some(at(12, 1)));

@@ -68,6 +68,19 @@ fn a_target_that_holds_everything_is_told_at_once_and_the_caller_when_this_node_
 }
 
 #[test]
+fn an_avoided_voter_is_the_target_only_if_it_is_named_or_there_is_no_other() {
+    for (avoided, named, target) in
+        [(&[][..], None, 2), (&[2], None, 3), (&[2], Some(2), 2), (&[2, 3], None, 2)]
+    {
+        let mut node = leader();
+        node.report(3, None, 1);
+        node.engine.avoid_as_leaders(avoided.iter().copied().collect());
+        transfer(&mut node, named);
+        assert_eq!(node.engine.propose(1, 1), Err(NotProposed::Transferring { to: target }), "{avoided:?}");
+    }
+}
+
+#[test]
 fn a_target_that_is_behind_is_caught_up_first() {
     let mut node = leader();
     let (_, commands) = transfer(&mut node, Some(3));

@@ -184,3 +184,34 @@ async fn idle_groups_are_handed_over_too_and_come_back_only_when_the_node_can_be
     soon(given_back).await;
     end(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_chooses_its_successor_passes_over_the_node_that_another_cannot_dial() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, lines) = three(dir.path(), |_, node| node).await;
+    let group = nodes[0].groups().lead(1).await.unwrap();
+    for node in &nodes[1..] {
+        soon(node.groups().join(1, [nodes[0].address()])).await.unwrap();
+    }
+    until(|| group.status().members.iter().filter(|member| member.voter).count() == 3).await;
+    // Node 3 leads for a while, because only leaders are dialled.
+    soon(nodes[0].transfer_leader(Some(3))).await.unwrap();
+    lines.set(&[(2, 3)], Line::Cut);
+    until(|| nodes[0].raft_node().undialled_nodes().contains(&3)).await;
+    soon(nodes[0].transfer_leader(Some(1))).await.unwrap();
+
+    for raft in [group.raft(), nodes[0].raft()] {
+        // Of equal voters, the one with the highest id would be chosen.
+        until(|| {
+            let metrics = raft.metrics().borrow().clone();
+            metrics.followers.values().filter(|it| it.reachable && it.matched == metrics.last_log).count()
+                == 2
+        })
+        .await;
+        soon(raft.transfer_leader(None)).await.unwrap();
+        let next = || raft.metrics().borrow().current_leader.filter(|id| *id != 1);
+        until(|| next().is_some()).await;
+        assert_eq!(next(), Some(2));
+    }
+    end(nodes).await;
+}
