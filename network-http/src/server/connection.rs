@@ -178,6 +178,9 @@ pub(super) async fn run<C, S, B>(
 /// Without probes, TCP never notices that the machine at the other end has gone.
 fn prepare(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
+    // The kernel sends no such probes while an answer waits for a client that reads nothing.
+    #[cfg(target_os = "linux")]
+    SockRef::from(stream).set_tcp_user_timeout(Some(PROBE_AFTER + PROBES * PROBE_EVERY))?;
     let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES);
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
@@ -577,4 +580,17 @@ async fn read<C: RaftTypeConfig, Q: DeserializeOwned>(
 
 fn answer<A: Serialize>(reply: &A) -> FrameBody {
     FrameBody::fixed(Bytes::from(wire::to_payload(reply)))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_is_told_to_cut_off_a_client_that_reads_nothing() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        prepare(&stream).unwrap();
+        assert_eq!(SockRef::from(&stream).tcp_user_timeout().unwrap(), Some(Duration::from_secs(25)));
+    }
 }
