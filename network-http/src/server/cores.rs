@@ -1,6 +1,7 @@
 //! The cores of a node, by group: the server passes each message of a peer to the core of its group.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use litemap::LiteMap;
@@ -98,6 +99,12 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
     /// A request to the application without one of them is still passed on, but its connection ends after the answer.
     pub fn set_tokens(&self, tokens: TokenSet) -> bool {
         self.0.guard.tokens.set(tokens).is_ok()
+    }
+
+    /// States, before the server starts, that this node's network does not send its [token](Self::set_tokens). Then the server
+    /// demands none when a cluster forms, and tells a node that compares their tokens so.
+    pub fn sends_no_token(&self) {
+        self.0.guard.sends_none.store(true, Ordering::SeqCst);
     }
 
     /// Sets whether every request under `/raft/` must have a token with the role [node](crate::Role::Node). While it must, open

@@ -25,11 +25,14 @@ use crate::{Role, TokenSet};
 type Answer = Result<FrameBody, (StatusCode, String)>;
 
 const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
+const SENDS_NONE: &str = "it has a network of its application, which does not send the token";
 
 /// The tokens of a node, and whether it demands one from its peers.
 #[derive(Default)]
 pub(super) struct Guard {
     pub(super) tokens: OnceLock<TokenSet>,
+    /// Whether this node's own requests to its peers lack the token.
+    pub(super) sends_none: AtomicBool,
     demanded: AtomicBool,
     now_demanded: Notify,
 }
@@ -42,6 +45,10 @@ impl Guard {
         }
     }
 
+    fn sends_token(&self) -> bool {
+        self.tokens.get().is_some() && !self.sends_none.load(Ordering::SeqCst)
+    }
+
     /// Decides whether a request to `path` is served.
     ///
     /// # Errors
@@ -49,8 +56,7 @@ impl Guard {
     pub(super) fn judge(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
         let known = wire::known_version(headers);
         // A new cluster requires the token from its beginning, unless a node of an earlier release takes part.
-        let forms_with_it =
-            path == FORM_PATH && self.tokens.get().is_some() && known >= ClusterVersion::TOKEN;
+        let forms_with_it = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
         if !forms_with_it && !self.demanded.load(Ordering::SeqCst) {
             return Ok(());
         }
@@ -122,9 +128,11 @@ pub(super) async fn refuse<C: RaftTypeConfig>(
 /// Answers a node that asks whether this one sends the same token as it does. If so, the answer is this node's replica.
 pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &Node<C>) -> Answer {
     let refused = |reason: &str| Err((StatusCode::FORBIDDEN, reason.to_owned()));
-    match node.raft.guard().tokens.get() {
+    let guard = node.raft.guard();
+    match guard.tokens.get() {
         _ if node.raft.version().is_none() => refused("it is starting"),
         None => refused(HAS_NONE),
+        Some(_) if !guard.sends_token() => refused(SENDS_NONE),
         Some(tokens) if !tokens.own_is_in(headers) => {
             refused("it sends another token: the first line of the file must be the same on all nodes")
         }

@@ -39,6 +39,7 @@ impl<C: NodeTypeConfig> Settings<C> {
             slot.set_tokens(TokenSet::clone(token));
         }
         if let Some(own) = &self.network {
+            slot.sends_no_token();
             return Network { peers: own.clone(), http: None, strict: own.clone(), dialer, transfers, slot };
         }
         // With one dialer, a slow name is looked up once for all connections.
