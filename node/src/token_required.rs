@@ -63,14 +63,16 @@ pub(crate) struct Requirement<C: NodeTypeConfig> {
     /// The membership in force at the start. A store learns only with its next write that an entry is committed, so this one counts
     /// as committed until another is in force.
     found: Option<LogId<u64>>,
+    /// Whether the node was started to join. If not, a membership without its id is one after its removal.
+    joins: bool,
     has_stopped_the_node: AtomicBool,
 }
 
 impl<C: NodeTypeConfig> Requirement<C> {
     /// Call this before the server starts.
-    pub(crate) fn new(raft: &Raft<C>, versions: Arc<Versions<C>>) -> Arc<Self> {
+    pub(crate) fn new(raft: &Raft<C>, versions: Arc<Versions<C>>, joins: bool) -> Arc<Self> {
         let found = raft.metrics().borrow().membership.log_id;
-        Arc::new(Self { versions, found, has_stopped_the_node: AtomicBool::new(false) })
+        Arc::new(Self { versions, found, joins, has_stopped_the_node: AtomicBool::new(false) })
     }
 
     fn is_demanded(&self, raft: &Raft<C>, metrics: &RaftMetrics<C>) -> bool {
@@ -85,13 +87,23 @@ impl<C: NodeTypeConfig> Requirement<C> {
     /// without a token.
     pub(crate) fn is_stated(&self, raft: &Raft<C>, metrics: &RaftMetrics<C>) -> bool {
         let stated = &metrics.membership.membership;
+        let me = raft.replica();
+        // The core does not know of its removal any more if it has started from a snapshot that covers it.
+        let is_removed = !self.joins && !stated.nodes().contains_key(&me.node_id);
         self.versions.plans_to_require_token()
-            || if stated.knows(&raft.replica()) { stated.requires_token() } else { raft.requires_token() }
+            || if stated.knows(&me) || is_removed { stated.requires_token() } else { raft.requires_token() }
     }
 
     pub(crate) fn has_stopped_the_node(&self) -> bool {
         self.has_stopped_the_node.load(Ordering::Relaxed)
     }
+}
+
+/// Makes the server hand out no data without the token while the membership in force requires it, whether or not that names this
+/// node. A node that joins has the whole state before it learns of its admission.
+pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) {
+    let metrics = raft.metrics();
+    slot.demand_token_for_data(move || metrics.borrow().membership.membership.requires_token());
 }
 
 /// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with the node.

@@ -113,6 +113,13 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.guard.demand(demanded);
     }
 
+    /// Demands the token for the requests that read this node's log, snapshots or groups also whenever `condition` holds. A leader
+    /// needs none of them to bring this node up to date. `condition` must not block. If there is one already, changes nothing and
+    /// returns `false`.
+    pub fn demand_token_for_data(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> bool {
+        self.0.guard.guards_data.set(Box::new(condition)).is_ok()
+    }
+
     pub(super) fn guard(&self) -> &Guard {
         &self.0.guard
     }

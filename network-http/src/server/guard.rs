@@ -18,7 +18,9 @@ use super::connection::Origin;
 use crate::body::FrameBody;
 use crate::frame::Kind;
 use crate::options::MAX_SMALL_FRAME_BYTES;
-use crate::wire::{self, FORM_PATH, HelloReply, JOIN_PATH, StreamKind, WIRE_VERSION};
+use crate::wire::{
+    self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, REPAIR_PATH, StreamKind, WIRE_VERSION,
+};
 use crate::{Role, TokenSet};
 
 /// The body of an answer, or the status and the text of an error.
@@ -33,6 +35,8 @@ pub(super) struct Guard {
     pub(super) tokens: OnceLock<TokenSet>,
     /// Whether this node's own requests to its peers lack the token.
     pub(super) sends_none: AtomicBool,
+    /// Says whether the paths that hand out data need the token, although it is not `demanded`.
+    pub(super) guards_data: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     demanded: AtomicBool,
     now_demanded: Notify,
 }
@@ -57,7 +61,9 @@ impl Guard {
         let known = wire::known_version(headers);
         // A new cluster requires the token from its beginning, unless a node of an earlier release takes part.
         let forms_with_it = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
-        if !forms_with_it && !self.demanded.load(Ordering::SeqCst) {
+        let wants_guarded_data = [REPAIR_PATH, GROUP_PATH].contains(&path)
+            && self.guards_data.get().is_some_and(|guards| guards());
+        if !forms_with_it && !wants_guarded_data && !self.demanded.load(Ordering::SeqCst) {
             return Ok(());
         }
         let tokens = self.tokens.get().ok_or(HAS_NONE)?;
@@ -143,7 +149,7 @@ pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &Node<C>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{GROUP_PATH, KNOWN_VERSION_HEADER};
+    use crate::wire::KNOWN_VERSION_HEADER;
 
     const NODE: &str = "the-token-of-all-the-nodes";
     const OPERATOR: &str = "the-token-of-an-operator";

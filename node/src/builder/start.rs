@@ -112,7 +112,8 @@ impl<C: NodeTypeConfig> Settings<C> {
         let (listeners, raft) = starting.start_core(listeners, log, state_machine).await?;
         let versions =
             Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
-        let token = Requirement::new(&raft, versions.clone());
+        let joins = note.is_some() || !starting.settings.join.is_empty();
+        let token = Requirement::new(&raft, versions.clone(), joins);
         if starting.settings.token.is_none() && token.is_stated(&raft, &raft.metrics().borrow()) {
             // It may have ended already.
             let _ = raft.shutdown().await;
@@ -382,6 +383,7 @@ impl<C: NodeTypeConfig> Starting<C> {
         #[cfg(not(feature = "routes"))]
         let rest = crate::served::Bare::new(node);
         network.slot.set(Arc::new(node.raft().clone()));
+        token_required::guard_data(node.raft(), &network.slot);
         match settings.token {
             Some(_) => env.spawn("token", token_required::demand_when_required(node, network.slot.clone())),
             None => env.spawn("token", token_required::stop_when_required(node)),
