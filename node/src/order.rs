@@ -179,6 +179,10 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
             Ok(Err(reason)) => Outcome::NotTaken(reason),
             Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
         },
+        // With the version raised by this order, the plan would end, and the token would never be required.
+        Order::RaiseVersion(_) if versions.plans_to_require_token() => Outcome::NotTaken(
+            "the cluster is new, and its leader is raising the version by itself".to_owned(),
+        ),
         Order::RaiseVersion(to) => {
             let raised = env.timeout(within, raft.raise_version(to)).await;
             match changed(raised, within) {
