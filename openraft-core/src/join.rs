@@ -132,6 +132,13 @@ impl<C: RaftTypeConfig> Admission<C> {
         as_asked && metrics.membership.log_id <= metrics.committed
     }
 
+    /// Whether this node leads, and the membership in force requires the token.
+    fn leads_and_states_token(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        metrics.current_leader == Some(metrics.id) && metrics.membership.membership.requires_token()
+    }
+
     /// Checks the asker's address, if this node leads.
     async fn verify(&self, asker: ReplicaOf<C>, node: &C::Node) -> Result<(), Objection> {
         let Some(way) = &self.way else { return Ok(()) };
@@ -164,7 +171,7 @@ fn myself<NID: NodeId>(me: &Replica<NID>, asker: &Replica<NID>) -> String {
 #[async_trait]
 impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
     async fn join(&self, request: JoinRequest<C::NodeId, C::Node>) -> JoinReply<C::Node> {
-        let me = self.identity.identity();
+        let (me, required_token) = (self.identity.identity(), self.raft.requires_token());
         if request.from.node_id == me.replica.node_id {
             return JoinReply::Refused { reason: myself(&me.replica, &request.from) };
         }
@@ -189,6 +196,12 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
             Ok(()) => {}
             Err(Objection::Now(reason)) => return JoinReply::NotNow { reason },
             Err(Objection::Lasting(reason)) => return JoinReply::Refused { reason },
+        }
+        // The server has let the request in without a look at its token. It checks the next one.
+        if !required_token && self.leads_and_states_token() {
+            return JoinReply::NotNow {
+                reason: "the cluster has just begun to require its token".to_owned(),
+            };
         }
         match self.raft.add_learner(from.node_id, from.store_id, node, promote).await {
             Ok(log_id) => {

@@ -386,13 +386,17 @@ async fn serve_peer<C: RaftTypeConfig>(
             Err(error) => Err(error),
         }
     } else if request.uri().path() == JOIN_PATH {
-        let known = wire::known_version(request.headers());
-        let request: Result<JoinRequest<C::NodeId, C::Node>, _> =
-            read(request.into_body(), &node, "join").await;
+        let (head, body) = request.into_parts();
+        let known = wire::known_version(&head.headers);
+        let request: Result<JoinRequest<C::NodeId, C::Node>, _> = read(body, &node, "join").await;
+        // The token may have become required while the body arrived.
+        let token = node.raft.guard().judge(JOIN_PATH, &head.headers);
         let cluster = node.raft.get().map_or(ClusterVersion::FIRST, |raft| raft.cluster_version());
         match request {
             Ok(request) => {
-                let verdict = handshake::judge_version(known, cluster)
+                let verdict = token
+                    .map_err(|reason| Refusal { reason, lasting: true })
+                    .and_then(|()| handshake::judge_version(known, cluster))
                     .and_then(|()| origin.judge_certificate(request.from.node_id, &request.cluster_name));
                 Ok(answer(&match verdict {
                     Ok(()) => node.join.join(request).await,
