@@ -4,7 +4,7 @@
 //! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a leader. Until the
 //! node has one, it takes no part in its cluster.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_adapters::{
@@ -35,7 +35,7 @@ pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
 /// How often the other members are asked for a snapshot.
 pub(crate) enum Ask {
     Once,
-    /// The channel gets the reason for the wait.
+    /// The channel gets the reason for the wait. If all members refuse, it then gets the error, followed by one of their reasons.
     UntilOneSends(Option<watch::Sender<String>>),
 }
 
@@ -52,7 +52,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// Installs the snapshot of another member.
     ///
     /// # Errors
-    /// `cause`, if this node knows no other member, or if none of them supports this. An error too if they have contradicted its
+    /// `cause`, if this node knows no other member, or if all of them refuse. An error too if they have contradicted its
     /// committed entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
     pub(crate) async fn take_over(
@@ -88,8 +88,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
         let others: Vec<_> = members.nodes().iter().filter(|(id, _)| **id != self.me.node_id).collect();
-        let (mut unsupported, mut pause) = (BTreeSet::new(), PAUSE_MIN);
-        while unsupported.len() < others.len() {
+        let (mut refusals, mut pause) = (BTreeMap::new(), PAUSE_MIN);
+        while refusals.len() < others.len() {
             for (id, member) in &others {
                 let donor = Donor {
                     me: self.me,
@@ -102,16 +102,20 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                         tracing::warn!(id = %self.me.node_id, from = %id, "took over the snapshot of another node: check this node's disk");
                         return Ok(());
                     }
-                    Err(NoSnapshot::Network(NetworkError::Refused { .. })) => {
-                        unsupported.insert(**id);
+                    Err(NoSnapshot::Network(refusal @ NetworkError::Refused { .. })) => {
+                        let refusal = refusal.to_string();
+                        if refusals.get(*id) != Some(&refusal) {
+                            tracing::warn!(id = %self.me.node_id, refusal, "a member refuses to send its snapshot");
+                        }
+                        refusals.insert(**id, refusal);
                     }
                     Err(NoSnapshot::Storage(error)) => return Err(error.into()),
                     Err(NoSnapshot::NotYet | NoSnapshot::Network(_)) => {
-                        unsupported.remove(*id);
+                        refusals.remove(*id);
                     }
                 }
             }
-            if unsupported.len() < others.len() {
+            if refusals.len() < others.len() {
                 if matches!(self.ask, Ask::Once) {
                     return Err(StartError::NoSnapshotYet { cause: cause.to_string() });
                 }
@@ -123,6 +127,12 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                 self.env.sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
+        }
+        // The remedy may be as small as the right token.
+        if let (Ask::UntilOneSends(Some(waiting)), Some(refusal)) = (&self.ask, refusals.values().next()) {
+            waiting.send_replace(format!(
+                "{cause}. But first check why no other member sends its snapshot, which would repair this node: {refusal}"
+            ));
         }
         Err(cause)
     }

@@ -48,7 +48,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// the node's own state cannot be restored. Nothing is sent in other starts.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start).
+    /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` has the text of the error, followed by why.
     pub async fn start_reporting(
         parts: RaftParts<C>,
         waiting: watch::Sender<String>,

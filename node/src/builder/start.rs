@@ -202,7 +202,7 @@ impl<C: NodeTypeConfig> Starting<C> {
         let (report, cause) = watch::channel(String::new());
         let early = Early {
             gate: self.gate.clone(),
-            cause,
+            cause: cause.clone(),
             status: NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() },
         };
         let (limits, tls) = (self.settings.limits.clone(), self.settings.server_tls());
@@ -212,7 +212,12 @@ impl<C: NodeTypeConfig> Starting<C> {
             started = Raft::start_reporting(parts, report) => started,
             never = answering => match never {},
         };
-        Ok((listeners, raft.map_err(|error| StartError::Node { id: self.id, reason: error.to_string() })?))
+        let raft = raft.map_err(|error| {
+            // The report goes on to say why the other members have refused to send a snapshot.
+            let (error, report) = (error.to_string(), cause.borrow().clone());
+            StartError::Node { id: self.id, reason: if report.starts_with(&error) { report } else { error } }
+        })?;
+        Ok((listeners, raft))
     }
 
     /// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of the group 0.
