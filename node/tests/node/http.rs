@@ -21,8 +21,19 @@ impl Answer {
 
 /// One request on a connection of its own.
 pub(crate) async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> Answer {
+    request_with(address, method, path, "", body).await
+}
+
+/// The same with further `headers`, each of which ends its line.
+pub(crate) async fn request_with(
+    address: &str,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> Answer {
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n",
         body.len()
     );
     let (address, sent) = (address.to_owned(), [head.as_bytes(), body].concat());

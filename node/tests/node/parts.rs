@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use crate::http::request;
+use crate::http::{request, request_with};
 use crate::shared::{Words, end, listeners, tokio_listener};
 use async_trait::async_trait;
 use openraft_adapters::engine::{ClusterId, Replica, StoreId};
@@ -15,7 +16,7 @@ use openraft_adapters::{
     StorageError, TaskHandle,
 };
 use openraft_network_http::{HttpNetwork, HttpOptions};
-use openraft_node::{BasicNode, Consistency, Node, NodeBuilder, NodeTypes, OfApp, RaftNode};
+use openraft_node::{BasicNode, Consistency, Node, NodeBuilder, NodeTypes, OfApp, RaftNode, Token};
 
 /// An identity in memory, which outlives the node as a directory would.
 struct MemIdentity<C: RaftTypeConfig> {
@@ -168,6 +169,30 @@ impl JoinNetwork<Types> for Counting {
     ) -> Result<JoinReply<BasicNode>, NetworkError> {
         self.network.join(member, request).await
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_whose_own_network_does_not_send_their_token_form_a_cluster_and_do_not_show_the_token() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "the-token-of-this-cluster").unwrap();
+    let cluster: Vec<_> = listeners(2).into_iter().map(|(id, address, _)| (id, address)).collect();
+    let mut nodes = Vec::new();
+    for kept in [1, 2].map(Kept::new) {
+        let network = HttpNetwork::new(kept.identity.clone(), HttpOptions::default());
+        let builder = kept.builder().network(Counting { network, formed: Arc::default() });
+        let builder = builder.cluster(cluster.clone()).token(Token::open(file.path()).unwrap());
+        nodes.push(builder.start().await.unwrap());
+    }
+    for node in &nodes {
+        tokio::time::timeout(Duration::from_secs(60), node.ready()).await.expect("no cluster forms").unwrap();
+        assert!(!node.raft_node().requires_token());
+    }
+    // A leader asks this before it requires the token.
+    let token = "authorization: Bearer the-token-of-this-cluster\r\n";
+    let shown = request_with(nodes[0].address(), "POST", "/raft/token", token, b"").await;
+    let words = String::from_utf8_lossy(&shown.body);
+    assert!(shown.status == 403 && words.contains("does not send the token"), "{words}");
+    end(nodes).await;
 }
 
 /// Tokio's tasks, with their names.

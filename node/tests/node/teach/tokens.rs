@@ -1,14 +1,21 @@
 //! The token between nodes: when it is required, how it changes, and what a node without it is told.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::future::{BoxFuture, poll_fn};
+use futures::{FutureExt, TryStreamExt};
+use openraft_adapters::{Env, Spawn, TaskHandle};
+use openraft_network_http::WIRE_VERSION;
 use openraft_node::{Backup, Consistency, Fatal, Node, Survivor, Token, WriteError};
 use tempfile::TempDir;
 
 use super::nodes::{Builder, Words, addresses, end, lead, node, refusal, soon, why_not_written};
 use super::table::explained;
+use crate::http::request_with;
 
 const OLD: &str = "the-first-token-of-this-cluster";
 const NEW: &str = "the-second-token-of-this-cluster";
@@ -77,6 +84,31 @@ impl Site {
         until(|| nodes.iter().all(|node| node.status().cluster_version > Some(4))).await;
         nodes
     }
+}
+
+/// Tokio's tasks, of which the one with this name makes no progress while `holds`.
+struct Holding {
+    name: &'static str,
+    holds: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl Spawn for Holding {
+    fn spawn(&self, name: &'static str, mut task: BoxFuture<'static, ()>) -> TaskHandle {
+        let (holds, is_meant) = (self.holds.clone(), name == self.name);
+        let mut ticks = tokio::time::interval(Duration::from_millis(10));
+        let task = poll_fn(move |cx| {
+            if is_meant && holds() {
+                while ticks.poll_tick(cx).is_ready() {}
+                return Poll::Pending;
+            }
+            task.poll_unpin(cx)
+        });
+        Env::tokio().spawn(name, task)
+    }
+}
+
+fn holding(name: &'static str, holds: impl Fn() -> bool + Send + Sync + 'static) -> Env {
+    Env { clock: Env::tokio().clock, spawner: Arc::new(Holding { name, holds: Arc::new(holds) }) }
 }
 
 /// Repeats an order that a busy machine has kept from being done in time.
@@ -255,4 +287,133 @@ async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_o
 async fn a_node_does_not_start_with_the_token_of_a_client() {
     let row = "a node sends the first token of its file to its peers, and this one has the role …";
     refusal(Site::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
+}
+
+/// Whether `node` refuses an empty request to `path` for its token. Otherwise it must find fault with the content.
+async fn refuses(node: &Node<Words>, path: &str, token: Option<&str>) -> bool {
+    let token = token.map_or_else(String::new, |token| format!("authorization: Bearer {token}\r\n"));
+    let headers = format!("x-raft-wire-version: {WIRE_VERSION}\r\n{token}");
+    let answer = request_with(node.address(), "POST", path, &headers, b"").await;
+    assert!([400, 403].contains(&answer.status), "{answer:?}");
+    answer.status == 403
+}
+
+/// Removes `node` and ends both. Its store then has only a snapshot, whose membership does not name it.
+async fn remove(node: Node<Words>, id: u64, leader: Node<Words>) {
+    decided(async || leader.remove_member(id).await).await.unwrap();
+    let metrics = node.raft().metrics();
+    until(|| {
+        let m = metrics.borrow();
+        m.removed && m.applied >= m.membership.log_id
+    })
+    .await;
+    let removal = metrics.borrow().membership.log_id;
+    soon(async {
+        while metrics.borrow().purged < removal {
+            node.raft().trigger().snapshot().await.unwrap();
+            node.raft().trigger().purge().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    end([node, leader]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_demands_the_token_also_when_its_snapshot_covers_the_removal() {
+    let site = Site::new(2);
+    let [first, second] = site.two([Some(OLD); 2]).await;
+    remove(second, 2, first).await;
+    let second = site.start(2, Some(OLD)).await;
+    assert!(refuses(&second, "/raft/repair", None).await && second.raft_node().requires_token());
+    end([second]).await;
+    refusal(site.builder(2, None), NO_TOKEN).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_may_be_joining_lets_a_leader_in_and_hands_out_nothing_without_the_token() {
+    let site = Site::new(1);
+    let first = site.start(1, Some(OLD)).await;
+    until(|| first.raft().requires_token()).await;
+    let second = site.start(2, Some(OLD)).await;
+    until(|| first.status().members.iter().filter(|member| member.voter).count() == 2).await;
+    write(&second).await;
+    // This leaves the store as a snapshot from before the admission does.
+    remove(second, 2, first).await;
+    for token in [Some(OLD), None] {
+        let second = site.start(2, token).await;
+        assert!(!second.raft_node().requires_token(), "the setting may have been taken back since");
+        for path in ["/raft/repair", "/raft/group"] {
+            assert!(refuses(&second, path, None).await, "{path}");
+            assert_eq!(refuses(&second, path, Some(OLD)).await, token.is_none(), "{path}");
+        }
+        end([second]).await;
+    }
+}
+
+#[tokio::test]
+async fn an_order_to_raise_the_version_does_not_overtake_the_entry_that_requires_the_token() {
+    let site = Site::new(1);
+    let (has_formed, released) =
+        (Arc::new(OnceLock::<Box<dyn Fn() -> bool + Send + Sync>>::new()), Arc::new(AtomicBool::new(false)));
+    // The task that forms the cluster is also the one that raises its version.
+    let env = holding("arrival", {
+        let (has_formed, released) = (has_formed.clone(), released.clone());
+        move || !released.load(Ordering::SeqCst) && has_formed.get().is_none_or(|has_formed| has_formed())
+    });
+    let builder = site.builder(1, Some(OLD)).env(env).config(|config| config.write_timeout_ms = 500);
+    let node = builder.start().await.unwrap();
+    let metrics = node.raft().metrics();
+    has_formed.get_or_init(|| Box::new(move || metrics.borrow().current_leader.is_some()));
+    until(|| node.raft().metrics().borrow().current_leader.is_some()).await;
+
+    let early = node.raft_node().raise_version(None).await;
+    released.store(true, Ordering::SeqCst);
+    decided(async || node.raft_node().raise_version(None).await).await.unwrap();
+    assert!(node.raft().metrics().borrow().membership.membership.requires_token(), "after {early:?}");
+    end([node]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_the_token_is_not_admitted_if_that_is_required_while_its_address_is_checked() {
+    let site = Site::new(1);
+    let (has_asked, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let noted = has_asked.clone();
+    let first = site.builder(1, Some(OLD)).admit_if(move |_, _, _| {
+        noted.store(true, Ordering::SeqCst);
+        Ok(())
+    });
+    let first = first.start().await.unwrap();
+    until(|| first.raft().requires_token()).await;
+    require(&first, false).await.unwrap();
+    until(|| !first.raft_node().requires_token()).await;
+    soon(async { while refuses(&first, "/raft/repair", None).await {} }).await;
+
+    let env = holding("server", {
+        let answers = answers.clone();
+        move || !answers.load(Ordering::SeqCst)
+    });
+    let joiner = site.builder(2, None).env(env).start().await.unwrap();
+    until(|| has_asked.load(Ordering::SeqCst)).await;
+    require(&first, true).await.unwrap();
+    answers.store(true, Ordering::SeqCst);
+    let refused = soon(joiner.ready()).await;
+    assert_eq!(first.status().members.len(), 1);
+    explained(&refused.unwrap_err().to_string(), YOU_HAVE_NONE);
+    end([joiner, first]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_needs_the_snapshot_of_another_says_that_its_token_is_refused() {
+    let site = Site::new(2);
+    let [first, second] = site.two([Some(OLD); 2]).await;
+    purge(&second).await;
+    until(|| second.status().purged_index.is_some() && first.raft().requires_token()).await;
+    end([second]).await;
+    for snapshot in std::fs::read_dir(site.dir.path().join("node-2/snapshots")).unwrap() {
+        std::fs::remove_file(snapshot.unwrap().path()).unwrap();
+    }
+    refusal(site.builder(2, None), YOU_HAVE_NONE).await;
+    refusal(site.builder(2, Some(NEW)), NOT_ACCEPTED).await;
+    end([site.start(2, Some(OLD)).await, first]).await;
 }
