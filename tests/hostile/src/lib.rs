@@ -7,7 +7,7 @@
 //! openraft_hostile::feed_all(openraft_adapters::fuzzing::DECODERS);
 //! ```
 //!
-//! The fuzz targets in `fuzz/` run the same [`check`] over the input that libFuzzer makes up.
+//! The fuzz targets in `tests/fuzz/` run the same [`check`] over the input that libFuzzer makes up.
 //!
 //! # Layout
 //!
@@ -57,8 +57,8 @@ pub fn feed_all(decoders: &[Decoder]) {
 
 /// Checks that the decoder has a fuzz target, and a line on the page about all of them.
 fn listed(decoder: &Decoder) {
-    let (root, name) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), decoder.name);
-    let target = root.join(format!("fuzz/fuzz_targets/{name}.rs"));
+    let (root, name) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), decoder.name);
+    let target = root.join(format!("tests/fuzz/fuzz_targets/{name}.rs"));
     assert!(target.exists(), "{name} has no fuzz target {}", target.display());
     let page = std::fs::read_to_string(root.join(PAGE)).unwrap_or_default();
     assert!(page.contains(&format!("| `{name}` |")), "{name} has no line in {PAGE}");
