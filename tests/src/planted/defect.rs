@@ -76,10 +76,10 @@ impl Defect {
         Ok(files)
     }
 
-    /// A hash of the edits. It shows whether a stored result is for the present version of this defect.
+    /// A hash of the edits' text. It shows whether a stored result is for the present version of this defect. A defect
+    /// that has only moved to another file is the same.
     pub fn fingerprint(&self) -> String {
-        let text: String =
-            self.edits.iter().map(|edit| format!("{}\n{}\n{}\n", edit.file, edit.find, edit.put)).collect();
+        let text: String = self.edits.iter().map(|edit| format!("{}\n{}\n", edit.find, edit.put)).collect();
         // FNV-1a, 64 bits.
         let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)

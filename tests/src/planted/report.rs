@@ -185,7 +185,7 @@ names. That does not prove that it is noticed today: [the last table](#defects-b
 
 The defects are in `tests/planted/*.toml`. The results are in `tests/planted/results.json`: one line for each defect,
 with the commit and the test that failed first. Searches and simulations name the broken invariant instead. A result no
-longer counts when its defect is changed, or its test is removed or renamed.
+longer counts when the lines of its defect are changed, or its test is removed or renamed.
 
 `.ci/run` does not run the groups of tests with defects, because that takes more than an hour; `.ci/long` runs those of the
 two stores. Ordinary tests check that every defect can still be put into the code, and has a result that counts
