@@ -42,6 +42,7 @@ mod snapshot_store;
 mod state_machine;
 mod storage;
 pub mod suite;
+mod tuning;
 mod type_config;
 
 pub use batch::{EntryBatch, EntryRun};
@@ -68,6 +69,8 @@ pub use state_machine::{
     RaftStateMachine, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotSource,
 };
 pub use storage::{IoFlushed, LogState, RaftLogReader, RaftLogStorage, flushed};
+#[doc(hidden)]
+pub use tuning::Tuning;
 pub use type_config::{
     AppData, AppReply, LogIdOf, MembershipOf, RaftTypeConfig, ReplicaOf, SavedVoteOf, SnapshotHeaderOf,
     SnapshotMetaOf, SnapshotReplyOf, StoredMembershipOf, VoteOf,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
-use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig};
+use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig, Tuning};
 use openraft_engine::{Replica, StoreId};
 
 use crate::multi::{Inner, OWN_GROUP};
@@ -103,7 +103,7 @@ impl<C: RaftTypeConfig> Watched<C> {
                 // A replica that has ended needs no leader.
                 let _ = running.raft.trigger().doubt_leader().await;
             }
-            if doubted.len() > TOLD_AT_ONCE {
+            if doubted.len() > TOLD_AT_ONCE && Tuning::WatchPause.is_on() {
                 inner.parts.env.sleep(PAUSE).await;
             }
         }

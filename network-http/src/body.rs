@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use openraft_adapters::Tuning;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -148,7 +149,7 @@ impl Body for FrameBody {
         if self.ended {
             return Poll::Ready(None);
         }
-        if std::mem::take(&mut self.was_empty) {
+        if std::mem::take(&mut self.was_empty) && Tuning::JoinMessages.is_on() {
             // The first message has woken this task. Those that other tasks are about to send go with it.
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -168,6 +169,7 @@ impl Body for FrameBody {
         let mut messages = u64::from(oldest.is_some());
         let mut joined: Option<BytesMut> = None;
         while joined.as_ref().map_or(first.len() < SMALL_PIECE_BYTES, |joined| joined.len() < JOINED_BYTES)
+            && Tuning::JoinMessages.is_on()
             && let Some(piece) = self.queue.next_now()
         {
             if piece.bytes.len() >= SMALL_PIECE_BYTES {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use openraft_adapters::Tuning;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// What a client sends first on an HTTP/2 connection begins with this. No request of HTTP/1.1 does.
@@ -36,7 +37,7 @@ impl<S> Gathering<S> {
 
     /// Notes the protocol, of which `bytes` are the first ones in one direction.
     fn is_http2(&mut self, bytes: &[u8]) -> bool {
-        *self.http2.get_or_insert_with(|| bytes.starts_with(HTTP2_PREFACE))
+        *self.http2.get_or_insert_with(|| bytes.starts_with(HTTP2_PREFACE) && Tuning::GatherFrames.is_on())
     }
 }
 

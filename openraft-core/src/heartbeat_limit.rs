@@ -10,6 +10,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use openraft_adapters::Tuning;
 use openraft_engine::Timestamp;
 
 /// After a pause, the heartbeats of this time may be sent at once.
@@ -30,7 +31,7 @@ impl HeartbeatLimit {
 
     /// Whether the node is below its limit.
     pub(crate) fn allows(&self, now: Timestamp) -> bool {
-        self.last_ns.load(Relaxed) < now.as_nanos() + BURST_NS
+        self.last_ns.load(Relaxed) < now.as_nanos() + BURST_NS || !Tuning::HeartbeatLimit.is_on()
     }
 
     /// Counts a heartbeat to all followers of one group. However many were sent, the node is below its limit soon after the last.

@@ -16,7 +16,7 @@ use futures::FutureExt;
 use openraft_adapters::{
     EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult, Snapshot,
     SnapshotAccess, SnapshotMetaOf, SnapshotSink, SnapshotSource, StorageError, StoredMembershipOf,
-    TaskHandle, panic_text,
+    TaskHandle, Tuning, panic_text,
 };
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use openraft_replication::SnapshotProvider;
@@ -330,7 +330,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
-        let at_once = self.batches.is_one(&entries) && !content.in_sessions;
+        let at_once = Tuning::ApplyNow.is_on() && self.batches.is_one(&entries) && !content.in_sessions;
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
         self.applied(&entries, content, Replies::Plain(replies?.into_iter()))?;

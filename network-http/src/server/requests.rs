@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
 use hyper::rt::Executor;
+use openraft_adapters::Tuning;
 
 use super::one_task::OneTask;
 
@@ -61,7 +62,7 @@ impl Requests {
             excess.add(began.elapsed());
             polled
         });
-        if self.excess.begin_request() {
+        if self.excess.begin_request() && Tuning::RequestsInConnectionTask.is_on() {
             self.task.add(timed.boxed());
         } else {
             crate::spawn(timed);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftNetwork, RaftTypeConfig};
+use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftNetwork, RaftTypeConfig, Tuning};
 use openraft_engine::{
     Command, LogIdOptionExt, OwnPayload, ReplicationTarget, SavedVote, TimeoutNowRequest, Timestamp,
     VoteRequest,
@@ -235,7 +235,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Passes the leader's state to the task of each follower, unless the engine lets a spare one wait.
     fn tell_followers(&mut self, now: Timestamp, replicate: Replicate) {
-        let lag = if replicate.to_all { Duration::ZERO } else { self.spare_lag(now) };
+        let lag = if replicate.to_all || !Tuning::SpareFollowers.is_on() {
+            Duration::ZERO
+        } else {
+            self.spare_lag(now)
+        };
         let to_all = self.engine.replicates_to_all(now, lag);
         for (_, replication) in
             self.work.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
@@ -76,7 +76,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.requires_token.store(headline.requires_token, Ordering::Release);
         }
         // Intervals in which nothing was published are saved for the next turns.
-        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
+        let saved = if Tuning::SavedIntervals.is_on() { SAVED_INTERVALS } else { 0 };
+        let unused = now.since(beat).saturating_sub(interval.saturating_mul(saved));
         self.work.published_at = (beat + unused).min(now);
         (self.work.headline, self.work.metrics_due) = (headline, None);
         // Ask the network before the metrics are locked, because an adapter may read them.

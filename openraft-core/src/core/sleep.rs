@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use litemap::LiteMap;
-use openraft_adapters::{EntryPayload, RaftTypeConfig};
+use openraft_adapters::{EntryPayload, RaftTypeConfig, Tuning};
 use openraft_engine::{ClusterVersion, Timestamp};
 use openraft_replication::{resume_replication, retry_replication};
 
@@ -126,7 +126,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let Some((_, entries)) = self.work.append.as_ref().filter(|_| self.sleepers.is_some()) else {
             return;
         };
-        if entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_))) {
+        if Tuning::AwakeAfterWrite.is_on()
+            && entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
+        {
             self.work.awake_until = now + AWAKE_AFTER_WRITE;
         }
     }

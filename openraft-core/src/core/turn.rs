@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{ClusterVersion, LogIdOptionExt, Timestamp};
 use tokio::task::coop;
 
@@ -120,9 +120,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn awaited(&self) -> Awaited {
         Awaited {
             // If writes are traced, the core must note the time of the flush at once.
-            flush: self.engine.awaits_flush() || self.work.journeys.are_followed(),
+            flush: self.engine.awaits_flush()
+                || self.work.journeys.are_followed()
+                || !Tuning::NoWakeForFlush.is_on(),
             // Reports wait only between a commit and its notice: that is when the slower followers answer.
-            reports: self.work.commit_due.is_none() || self.engine.awaits_reports(),
+            reports: self.work.commit_due.is_none()
+                || self.engine.awaits_reports()
+                || !Tuning::NoWakeForReport.is_on(),
         }
     }
 
