@@ -28,8 +28,6 @@ mod durable;
 mod entry;
 mod error;
 mod few;
-#[doc(hidden)]
-pub mod fuzzing;
 mod groups;
 mod identity;
 mod join;
@@ -42,6 +40,7 @@ mod snapshot_store;
 mod state_machine;
 mod storage;
 pub mod suite;
+mod testing;
 mod tuning;
 mod type_config;
 
@@ -69,6 +68,8 @@ pub use state_machine::{
     RaftStateMachine, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotSource,
 };
 pub use storage::{IoFlushed, LogState, RaftLogReader, RaftLogStorage, flushed};
+#[doc(hidden)]
+pub use testing::fuzzing;
 #[doc(hidden)]
 pub use tuning::Tuning;
 pub use type_config::{

@@ -1,0 +1,3 @@
+//! What only the tests of this repository use.
+
+pub mod fuzzing;
