@@ -1,5 +1,8 @@
 //! `MemLogStore`: a log store in memory. `MemDisk`: its content, which survives a simulated crash.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Range;

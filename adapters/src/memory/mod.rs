@@ -54,15 +54,9 @@ mod groups;
 mod link;
 mod log;
 mod log_store;
-#[cfg(test)]
-mod log_store_tests;
 mod router;
-#[cfg(test)]
-mod router_tests;
 mod snapshots;
 mod state_machine;
-#[cfg(test)]
-mod state_machine_tests;
 mod stream;
 
 pub use faults::{Fate, Faults, MessageKind, RandomFaults, Transit};

@@ -1,5 +1,8 @@
 //! `MemRouter`: a network inside one process. A test can cut its connections.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::pending;

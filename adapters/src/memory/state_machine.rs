@@ -1,5 +1,8 @@
 //! `MemStateMachine`: a state machine that consists of one value and one function.
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 

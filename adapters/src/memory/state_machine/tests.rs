@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use openraft_engine::{LogId, Membership, SnapshotMeta, StoreId, StoredMembership};
 
-use super::{MemApp, MemStateMachine};
+use crate::memory::{MemApp, MemStateMachine};
 use crate::{
     Entry, EntryPayload, EntryRange, LogIdOf, RaftStateMachine, RaftTypeConfig, SnapshotMetaOf,
     SnapshotSource, StoredMembershipOf,

@@ -14,7 +14,7 @@ use openraft_engine::{
 };
 use tokio::sync::Semaphore;
 
-use super::{Fate, MemRouter, MessageKind, RandomFaults, Transit};
+use crate::memory::{Fate, MemRouter, MessageKind, RandomFaults, Transit};
 use crate::{
     AppendEntriesRequest, Entry, EntryPayload, EntryRange, Env, NetworkError, RaftNetwork,
     RaftNetworkFactory, RaftServer, ServerError, SnapshotHeaderOf, SnapshotSink, SnapshotSource,

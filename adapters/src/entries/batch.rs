@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use openraft_engine::RaftEntry;
 
-use crate::codec::{self, CodecError};
-use crate::few::Few;
+use super::codec::{self, CodecError};
+use super::few::Few;
 use crate::{Entry, EntryPayload, LogIdOf, MembershipOf, RaftTypeConfig};
 
 /// Consecutive entries with their weight and, after it was first needed, their encoded form. Everything that uses a

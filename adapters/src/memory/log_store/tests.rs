@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use openraft_engine::{LogId, SavedVote, Vote};
 
-use super::MemDisk;
 use crate::T;
 use crate::flushed;
+use crate::memory::MemDisk;
 use crate::suite::log_store::{self, LogStoreHarness};
 use crate::{
     Entry, EntryPayload, EntryRange, Env, IoFlushed, RaftLogStorage, ReadError, StorageError, TaskHandle,

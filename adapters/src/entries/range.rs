@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::few::Few;
+use super::few::Few;
 use crate::{Entry, EntryBatch, EntryRun, LogIdOf, RaftTypeConfig};
 
 /// A part of a batch, never empty. Its indexes and its weight are stored here, because the batch may no longer be in

@@ -5,7 +5,7 @@ use std::fmt;
 use openraft_engine::{ClusterVersion, LogId, Membership, RaftEntry};
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
+use super::codec;
 use crate::{LogIdOf, MembershipOf, RaftTypeConfig};
 
 /// The weight of an entry in addition to its payload, in bytes. It stands for the entry itself, its place in a batch

@@ -6,7 +6,7 @@ use openraft_engine::RaftEntry;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::entry::{ENTRY_OVERHEAD_BYTES, KNOWN_FLAGS};
+use super::entry::{ENTRY_OVERHEAD_BYTES, KNOWN_FLAGS};
 use crate::{ClientSession, Entry, LogIdOf, MembershipOf, RaftTypeConfig};
 
 /// Why bytes are not valid entries.

@@ -1,0 +1,11 @@
+//! The entries of the log: shared in memory, and encoded at most once for disk and network.
+
+mod batch;
+pub mod codec;
+mod entry;
+mod few;
+mod range;
+
+pub use batch::{EntryBatch, EntryRun};
+pub use entry::{ClientSession, ENTRY_OVERHEAD_BYTES, Entry, EntryPayload, proposal_weight};
+pub use range::EntryRange;
