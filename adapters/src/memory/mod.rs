@@ -45,12 +45,14 @@
 //! - [`MemDisk`], [`MemLogStore`]: a log store. A test decides when writes are durable and what a crash leaves.
 //! - [`MemApp`], [`MemStateMachine`], [`MemStateReader`]: a state machine that consists of one value and one function.
 //! - [`MemSnapshots`]: the snapshots, which survive the state machine.
+//! - [`MemIdentity`]: which node and cluster these stores belong to.
 //! - [`MemGroups`]: the stores of all groups of a node.
 //! - [`MemRouter`], [`MemNetworkFactory`]: a network inside the process, which a test can cut.
 //! - [`Faults`], [`RandomFaults`], [`Fate`], [`Transit`], [`MessageKind`]: lose and delay messages.
 
 mod faults;
 mod groups;
+mod identity;
 mod link;
 mod log;
 mod log_store;
@@ -61,6 +63,7 @@ mod stream;
 
 pub use faults::{Fate, Faults, MessageKind, RandomFaults, Transit};
 pub use groups::MemGroups;
+pub use identity::MemIdentity;
 pub use log_store::{MemDisk, MemLogStore};
 pub use router::{MemNetworkFactory, MemRouter};
 pub use snapshots::MemSnapshots;
