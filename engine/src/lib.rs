@@ -12,7 +12,8 @@
 //! - Messages: [`VoteRequest`], [`HeartbeatRequest`], [`AppendHeader`], [`SnapshotHeader`], [`TimeoutNowRequest`],
 //!   [`ReadIndexRequest`] and their replies; all of them in [`guide::messages`].
 //! - [`Sender`]: what a leader sends to one follower, and what the answers mean. [`Progress`]: its flow control.
-//!   [`ReplicationReport`]: what it tells the engine.
+//!   [`ReplicationReport`]: what it tells the engine. [`Backoff`]: the pauses between attempts, here and in the rest of
+//!   the library.
 //! - [`MembershipChange`]: what can be changed. One change can lead from any set of voters to any other.
 //! - [`ClusterVersion`]: which additions of newer releases the members may use.
 //! - [`Vote`], [`LogId`], [`Membership`], [`Timestamp`]: the values that the engine computes with. [`quorum`]: how it
@@ -21,6 +22,7 @@
 //! Sources: D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended Version)" (the
 //! paper); D. Ongaro, "Consensus: Bridging Theory and Practice" (the thesis).
 
+mod backoff;
 mod cluster_version;
 mod command;
 mod config;
@@ -41,6 +43,7 @@ mod time;
 mod vote;
 mod voter_sets;
 
+pub use backoff::Backoff;
 pub use cluster_version::ClusterVersion;
 pub use command::{
     ChangeRefused, Command, InitializeError, OwnPayload, ReadRefused, ReplicationTarget, Reply,

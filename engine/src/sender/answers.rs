@@ -114,7 +114,7 @@ impl<NID: NodeId> Sender<NID> {
                 self.state.reading = None;
                 match result {
                     AppendResult::Refused | AppendResult::HigherVote => self.pause_after_failure(now),
-                    _ => self.timing.data_pause.pause(now),
+                    _ => self.timing.data_pause.begin_shortest(now),
                 }
             }
             Ok(ReplyEffect::Stale) => {}

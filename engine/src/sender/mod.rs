@@ -8,8 +8,8 @@
 //! snapshots. [`Progress`] controls the stream of appends.
 
 mod answers;
-mod backoff;
 mod leadership;
+mod pause;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -26,8 +26,8 @@ use crate::{
     ProgressState, ProgressWindows, Replica, SnapshotHeader, SnapshotMeta, StateHash, Timestamp,
 };
 pub use answers::{Disbelieved, Lost};
-use backoff::Backoff;
 pub use leadership::Leadership;
+use pause::Pause;
 pub use report::{Promised, ReplicationReport};
 use report::{greater_index, lesser_index};
 
@@ -155,9 +155,9 @@ struct Timing {
     appends: VecDeque<Sent>,
     last_append_reply: Timestamp,
     /// The pause of the heartbeats.
-    heartbeat_pause: Backoff,
+    heartbeat_pause: Pause,
     /// The pause of appends and snapshots. When [`Progress`] is paused, this pause is under way.
-    data_pause: Backoff,
+    data_pause: Pause,
     rng: SmallRng,
 }
 
@@ -188,7 +188,7 @@ pub struct Sender<NID> {
 impl<NID: NodeId> Sender<NID> {
     /// A sender to a follower of which nothing is known.
     pub fn new(config: SenderConfig<NID>) -> Self {
-        let pause = || Backoff::new(config.pace.backoff_min, config.pace.backoff_max);
+        let pause = || Pause::new(config.pace.backoff_min, config.pace.backoff_max);
         Self {
             state: SenderState {
                 progress: Progress::new(config.last, config.windows),
