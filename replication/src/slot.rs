@@ -3,8 +3,10 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 /// A value into which a newer one can be merged, so that neither is lost.
 pub trait Join {
@@ -16,9 +18,9 @@ pub trait Join {
 /// that was not taken yet.
 ///
 /// Any number of tasks may write. One task may wait in [`recv`](Slot::recv).
-pub struct Slot<T>(Mutex<Held<T>>);
+pub struct Slot<T>(Mutex<SlotState<T>>);
 
-struct Held<T> {
+struct SlotState<T> {
     value: Option<T>,
     /// The task that waits for a value.
     reader: Option<Waker>,
@@ -26,7 +28,7 @@ struct Held<T> {
 
 impl<T> Default for Slot<T> {
     fn default() -> Self {
-        Self(Mutex::new(Held { value: None, reader: None }))
+        Self(Mutex::new(SlotState { value: None, reader: None }))
     }
 }
 
@@ -39,14 +41,14 @@ impl<T: Join> Slot<T> {
     /// Writes `value`, or merges it into the value that was not taken yet. Returns whether the slot was empty. If it was,
     /// a reader that waits elsewhere than in [`recv`](Slot::recv) must be woken.
     pub fn put(&self, value: T) -> bool {
-        let mut held = self.lock();
-        if let Some(held) = held.value.as_mut() {
-            held.join(value);
+        let mut state = self.0.lock();
+        if let Some(older) = state.value.as_mut() {
+            older.join(value);
             return false;
         }
-        held.value = Some(value);
-        let reader = held.reader.take();
-        drop(held);
+        state.value = Some(value);
+        let reader = state.reader.take();
+        drop(state);
         if let Some(reader) = reader {
             reader.wake();
         }
@@ -55,17 +57,17 @@ impl<T: Join> Slot<T> {
 
     /// Takes the value, if there is one. Does not wait.
     pub fn take(&self) -> Option<T> {
-        self.lock().value.take()
+        self.0.lock().value.take()
     }
 
     /// Takes the value. If there is none, the task of `context` is woken when one is written.
     pub fn poll_recv(&self, context: &Context<'_>) -> Poll<T> {
-        let mut held = self.lock();
-        match held.value.take() {
+        let mut state = self.0.lock();
+        match state.value.take() {
             Some(value) => Poll::Ready(value),
             None => {
-                if held.reader.as_ref().is_none_or(|reader| !reader.will_wake(context.waker())) {
-                    held.reader = Some(context.waker().clone());
+                if state.reader.as_ref().is_none_or(|reader| !reader.will_wake(context.waker())) {
+                    state.reader = Some(context.waker().clone());
                 }
                 Poll::Pending
             }
@@ -79,12 +81,11 @@ impl<T: Join> Slot<T> {
     pub async fn recv(&self) -> T {
         poll_fn(|context| self.poll_recv(context)).await
     }
-
-    /// Only assignments happen under this lock. So after a panic the slot is still valid.
-    fn lock(&self) -> MutexGuard<'_, Held<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
+
+// Only assignments happen under the lock. So after a panic the slot is still valid.
+impl<T> UnwindSafe for Slot<T> {}
+impl<T> RefUnwindSafe for Slot<T> {}
 
 impl<T> fmt::Debug for Slot<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
