@@ -61,77 +61,50 @@
 //!
 //! # Layout
 //!
-//! - [`Raft`] is the handle. [`Trigger`] starts an election, a heartbeat or a snapshot on request, `membership` has the
-//!   methods that change the membership, and `server` implements the trait `RaftServer`, which peers call.
-//! - [`Config`], [`RaftMetrics`] with [`Wait`], and the errors, one enum for each operation.
+//! - `handle` has the calls: [`Raft`], its [`Trigger`], and the trait `RaftServer`, which peers call.
+//! - `inbox` has the messages to the core, and the queues in which they wait.
+//! - `core` is the core's task. In each turn it takes what is ready, calls the engine and carries out its commands.
+//! - `log` keeps the newest entries in memory, counts their bytes, and reads the others.
+//! - `apply` gives committed entries to the state machine, and answers the writes that wait for them.
+//! - `host` is what the groups of one node share: [`Sleepers`].
+//! - `observe` is what a node shows of itself: [`RaftMetrics`], [`LeadershipChange`], [`WriteTimes`], traces of writes.
+//! - `start` checks what the stores contain, and starts the core.
 //! - [`formation`] makes one cluster out of empty directories, before there is a core. [`join`] adds a node to a
 //!   running cluster.
-//! - `start` starts and ends the tasks. `restore` gets the state from another member if the own snapshot is damaged.
-//!   `fetch` reads the entries or the snapshot of a member, for this and for repairs.
-//! - `core` is the core's task: `turn` takes the messages, `writes` makes batches, `reads` handles linearizable reads,
-//!   `execute` carries out commands, `respond` answers callers, `publish` updates the metrics, `repair` replaces damaged entries.
-//! - `message` defines the messages to the core. They wait in the `inbox`; the `gate` limits how many come from peers.
-//! - `pending` has the writes that are not applied yet, and `caller` the channels to answer them.
-//! - `sleepers` keeps the cores of idle groups, which have no task. `campaigns` and `heartbeat_limit` limit what the groups of a node
-//!   do at the same time.
-//! - `tail` keeps the newest entries in memory, and `budget` counts the bytes in use.
-//! - `log_reader` reads the log, and notices damaged entries.
-//! - `state_machine` applies entries, which `batches` cuts to size. A [`SnapshotFailure`] says why it has no newer snapshot.
-//! - `journey` reports how far each write has come on this node, with a span for each. [`WriteTimes`] says how long writes take.
-//! - `state_hash` compares the states of the nodes, and `leadership` informs the application about its leader.
+//! - `config` has the settings, and `error` one enum for each operation.
 
-mod avoided;
-mod batches;
-mod budget;
-mod caller;
-mod campaigns;
+mod apply;
 mod config;
 mod core;
 mod error;
-mod fetch;
 pub mod formation;
-mod gate;
-mod heartbeat_limit;
+mod handle;
+mod host;
 mod inbox;
 pub mod join;
-mod journey;
-mod leadership;
-mod log_reader;
-mod membership;
-mod message;
-mod metrics;
-mod pending;
-mod raft;
-mod restore;
-mod server;
-mod sleepers;
-mod snapshot_failure;
+mod log;
+mod observe;
 mod start;
-mod state_hash;
-mod state_machine;
-mod tail;
-mod trigger;
-mod write_times;
 
 pub use openraft_engine as engine;
 
-pub use budget::{Reservation, SharedBudget};
 pub use config::{Config, InvalidConfig};
 pub use error::{
     ChangeMembershipError, ForwardToLeader, InitializeError, ReadIndexError, StartError, TransferError,
     WriteError, WriteLimit,
 };
-pub use leadership::{LeadershipChange, LeadershipGuard};
-pub use message::WriteReply;
-pub use metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, StepDown, Wait, WaitError};
+pub use handle::trigger::Trigger;
+pub use handle::{Raft, RaftParts, ReadPolicy};
+pub use host::sleepers::Sleepers;
+pub use inbox::message::WriteReply;
+pub use log::budget::{Reservation, SharedBudget};
+pub use observe::leadership::{LeadershipChange, LeadershipGuard};
+pub use observe::metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, StepDown, Wait, WaitError};
+pub use observe::snapshot_failure::SnapshotFailure;
+pub use observe::state_hash::StateHashMismatch;
+pub use observe::write_times::{TimeCounts, WriteTimes};
 pub use openraft_adapters::Fatal;
 pub use openraft_replication::ReplicationConfig;
-pub use raft::{Raft, RaftParts, ReadPolicy};
-pub use sleepers::Sleepers;
-pub use snapshot_failure::SnapshotFailure;
-pub use state_hash::StateHashMismatch;
-pub use trigger::Trigger;
-pub use write_times::{TimeCounts, WriteTimes};
 
 // The unit tests share their types, because generic code is compiled again for each.
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The core's part in the limit on [campaigns](crate::campaigns): when it asks for a ticket, and when it gives it back.
+//! The core's part in the limit on [campaigns](crate::host::tickets): when it asks for a ticket, and when it gives it back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{ServerState, Timestamp};
 
 use super::RaftCore;
-use crate::campaigns::{Candidate, Ticket};
+use crate::host::tickets::{Candidate, Ticket};
 
 /// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns first, so that
 /// not all nodes campaign for the same groups.

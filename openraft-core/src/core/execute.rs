@@ -15,11 +15,11 @@ use openraft_replication::{
 
 use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
-use crate::leadership::LeaderView;
-use crate::message::RaftMsg;
-use crate::sleepers::Sleepers;
-use crate::state_machine::StateMachineCommand;
-use crate::tail::Reached;
+use crate::apply::StateMachineCommand;
+use crate::host::sleepers::Sleepers;
+use crate::inbox::message::RaftMsg;
+use crate::log::tail::Reached;
+use crate::observe::leadership::LeaderView;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);

@@ -8,9 +8,9 @@ use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
-use crate::leadership::Headline;
-use crate::metrics::{Updated, set};
-use crate::sleepers::Sleepers;
+use crate::host::sleepers::Sleepers;
+use crate::observe::leadership::Headline;
+use crate::observe::metrics::{Updated, set};
 use crate::{Fatal, RaftMetrics};
 
 /// After a pause, this many further turns publish their metrics at once. They are enough for a single write or

@@ -6,7 +6,7 @@ use openraft_engine::{ReadIndexReply, ReadIndexRequest, ReadRefused, Timestamp};
 
 use super::RaftCore;
 use crate::Fatal;
-use crate::message::{RaftMsg, ReadFailure};
+use crate::inbox::message::{RaftMsg, ReadFailure};
 
 /// Reads on a follower (thesis 6.4). The follower asks the leader for a read index, with one question at a time. The
 /// answer serves all reads that came before the question was sent. Later reads wait for the next question, because the

@@ -24,10 +24,10 @@ use openraft_adapters::{
 use openraft_engine::{LogIdOptionExt, Replica, Timestamp};
 
 use super::RaftCore;
-use super::callers::NOBODY;
+use super::pending_calls::NOBODY;
 use crate::Fatal;
-use crate::fetch::{Donor, NoSnapshot, REPAIR_BYTES};
-use crate::message::{Notification, RaftMsg};
+use crate::inbox::message::{Notification, RaftMsg};
+use crate::log::fetch::{Donor, NoSnapshot, REPAIR_BYTES};
 
 /// The pause after no member could send the entries.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use openraft_engine::{
 use tokio::sync::oneshot;
 
 use super::RaftCore;
-use crate::message::{PeerCall, ReadFailure, ReadResult};
+use crate::inbox::message::{PeerCall, ReadFailure, ReadResult};
 use crate::{Fatal, ForwardToLeader, WriteError};
 
 /// A caller that waits for the engine's answer. If the caller has given up, the answer is dropped.

@@ -7,17 +7,17 @@ use openraft_adapters::{EntryPayload, RaftTypeConfig, Tuning};
 use openraft_engine::{ClusterVersion, Timestamp};
 use openraft_replication::{resume_replication, retry_replication};
 
-use super::callers::PendingCalls;
 use super::campaign::Campaign;
+use super::pending_calls::PendingCalls;
 use super::reads::FollowerReads;
 use super::repair::Repair;
 use super::{PeerNetwork, RaftCore, Work};
-use crate::leadership::{Headline, LeaderView};
-use crate::pending::PendingWrites;
-use crate::sleepers::Sleeper;
+use crate::apply::pending_writes::PendingWrites;
+use crate::host::sleepers::Sleeper;
+use crate::observe::leadership::{Headline, LeaderView};
+use crate::observe::state_hash::StateHashes;
+use crate::observe::write_times::Counted;
 use crate::start::run_core;
-use crate::state_hash::StateHashes;
-use crate::write_times::Counted;
 
 /// The longest sleep, for a core without a deadline.
 const LONGEST: Duration = Duration::from_secs(3600);

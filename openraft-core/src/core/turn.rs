@@ -9,11 +9,11 @@ use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{ClusterVersion, LogIdOptionExt, Timestamp};
 use tokio::task::coop;
 
-use super::callers::NOBODY;
+use super::pending_calls::NOBODY;
 use super::respond::Responder;
 use super::{End, RaftCore};
+use crate::inbox::message::{Notification, RaftMsg, Triggered};
 use crate::inbox::{Awaited, Closed, Waiting};
-use crate::message::{Notification, RaftMsg, Triggered};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
 
 /// If its next deadline is at least this far away, a core frees its empty buffers.
@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.stop_if_drained(now)?)
     }
 
-    /// Lets the engine do what is due. Its regular heartbeats count in the node's [limit](crate::heartbeat_limit).
+    /// Lets the engine do what is due. Its regular heartbeats count in the node's [limit](crate::host::heartbeat_limit).
     fn handle_deadline(&mut self, now: Timestamp) -> Result<(), Fatal> {
         let ordered = self.work.sends_heartbeat();
         if let Some(sleepers) = self.sleepers.as_ref().filter(|_| self.engine.is_leader()) {

@@ -60,7 +60,7 @@ const ADAPTERS: &str = "openraft-adapters";
 const MULTI: &str = "openraft-multi";
 /// Its code, and what in the core is for many groups only.
 const GROUPS: &[&str] =
-    &["multi-raft/", "openraft-core/src/campaigns.rs", "openraft-core/src/core/campaign.rs"];
+    &["multi-raft/", "openraft-core/src/host/tickets.rs", "openraft-core/src/core/campaign.rs"];
 
 /// The adapters that are shipped, which are not simulated.
 const LOG: &str = "openraft-log-store";

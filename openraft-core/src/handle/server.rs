@@ -18,11 +18,11 @@ use openraft_replication::SnapshotProvider as _;
 use tokio::sync::oneshot;
 
 use crate::Raft;
-use crate::fetch::REPAIR_BYTES;
-use crate::gate::GatePermit;
-use crate::log_reader::Intact;
-use crate::message::{PeerCall, RaftMsg};
-use crate::raft::HandleState;
+use crate::handle::HandleState;
+use crate::inbox::gate::GatePermit;
+use crate::inbox::message::{PeerCall, RaftMsg};
+use crate::log::fetch::REPAIR_BYTES;
+use crate::log::reader::Intact;
 
 impl<C: RaftTypeConfig> Raft<C> {
     /// Sends a peer's message to the core and waits for the answer. Refuses it if too many messages from peers wait

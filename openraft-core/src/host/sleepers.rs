@@ -14,8 +14,8 @@ use openraft_engine::Timestamp;
 use tokio::sync::Notify;
 
 use crate::Config;
-use crate::campaigns::Campaigns;
-use crate::heartbeat_limit::HeartbeatLimit;
+use crate::host::heartbeat_limit::HeartbeatLimit;
+use crate::host::tickets::Campaigns;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);

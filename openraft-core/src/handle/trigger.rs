@@ -5,7 +5,7 @@ use std::fmt;
 use openraft_adapters::RaftTypeConfig;
 use tokio::sync::oneshot;
 
-use crate::message::{RaftMsg, Triggered};
+use crate::inbox::message::{RaftMsg, Triggered};
 use crate::{Fatal, Raft};
 
 /// Asks a node to do something now that it otherwise does later; see [`Raft::trigger`]. Each call returns whether there

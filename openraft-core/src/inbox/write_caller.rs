@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use tokio::sync::oneshot;
 
-use crate::message::WriteResult;
+use crate::inbox::message::WriteResult;
 use crate::{ForwardToLeader, WriteError, WriteReply};
 
 /// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and each write allocates room

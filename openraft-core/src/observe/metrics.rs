@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use openraft_engine::{ClusterVersion, Engine, HumanTime};
 
-use crate::budget::Budget;
+use crate::log::budget::Budget;
 use crate::{Fatal, StateHashMismatch};
 
 pub use openraft_engine::{Misfit, ServerState, StepDown};

@@ -8,6 +8,10 @@
 //! from peers, the gate for messages from peers, one message for each caller that waits, one report for each follower,
 //! and one notification for each I/O that the core has started.
 
+pub(crate) mod gate;
+pub(crate) mod message;
+pub(crate) mod write_caller;
+
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::pin::pin;
@@ -17,9 +21,9 @@ use std::task::{Context, Poll, Waker};
 use openraft_adapters::{RaftTypeConfig, StorageError};
 use tokio::sync::Notify;
 
-use crate::campaigns::{Candidate, Ticket};
-use crate::message::{ClientWriteRequest, Notification, RaftMsg};
-use crate::sleepers::Bed;
+use crate::host::sleepers::Bed;
+use crate::host::tickets::{Candidate, Ticket};
+use crate::inbox::message::{ClientWriteRequest, Notification, RaftMsg};
 
 /// What waits for the core: one queue for each kind, in the order of arrival.
 pub(crate) struct Waiting<C: RaftTypeConfig> {

@@ -9,7 +9,7 @@ use openraft_engine::{
 };
 use tokio::sync::oneshot;
 
-use crate::message::RaftMsg;
+use crate::inbox::message::RaftMsg;
 use crate::{ChangeMembershipError, Raft};
 
 /// Through this channel the core answers a change.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use openraft_adapters::{EntryRange, RaftLogReader, RaftLogStorage, RaftTypeConfig, ReadError};
 
 use crate::inbox::Inbox;
-use crate::message::Notification;
+use crate::inbox::message::Notification;
 
 /// Every task of a node reads the log through this value.
 pub(crate) struct LogReader<C: RaftTypeConfig> {

@@ -11,8 +11,8 @@ use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use openraft_engine::Timestamp;
 
 use crate::WriteError;
-use crate::caller::WriteCaller;
-use crate::message::WriteResult;
+use crate::inbox::message::WriteResult;
+use crate::inbox::write_caller::WriteCaller;
 
 /// A proposed write that is not applied yet.
 pub(crate) struct PendingWrite<C: RaftTypeConfig> {

@@ -1,5 +1,9 @@
 //! `Raft`: the handle through which an application uses its node.
 
+mod membership;
+mod server;
+pub(crate) mod trigger;
+
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,17 +17,17 @@ use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
 use openraft_replication::SnapshotProvider as _;
 use tokio::sync::{Mutex, oneshot, watch};
 
-use crate::avoided::Avoided;
-use crate::budget::{Budget, NoRoom, Reservation};
-use crate::caller::{Answer, WriteCaller};
-use crate::gate::Gate;
+use crate::apply::WeakSnapshots;
+use crate::core::avoided::Avoided;
 use crate::inbox::Inbox;
-use crate::leadership::Hooks;
-use crate::log_reader::LogReader;
-use crate::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
-use crate::snapshot_failure::LastSnapshot;
-use crate::state_machine::WeakSnapshots;
-use crate::write_times::{Counted, WriteTimes};
+use crate::inbox::gate::Gate;
+use crate::inbox::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
+use crate::inbox::write_caller::{Answer, WriteCaller};
+use crate::log::budget::{Budget, NoRoom, Reservation};
+use crate::log::reader::LogReader;
+use crate::observe::leadership::Hooks;
+use crate::observe::snapshot_failure::LastSnapshot;
+use crate::observe::write_times::{Counted, WriteTimes};
 use crate::{
     Config, Fatal, ForwardToLeader, InitializeError, RaftMetrics, ReadIndexError, TransferError, Wait,
     WriteError, WriteLimit, WriteReply,

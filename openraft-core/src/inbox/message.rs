@@ -12,9 +12,9 @@ use openraft_engine::{
 };
 use tokio::sync::oneshot;
 
-use crate::caller::WriteCaller;
-use crate::campaigns::Ticket;
-use crate::gate::GatePermit;
+use crate::host::tickets::Ticket;
+use crate::inbox::gate::GatePermit;
+use crate::inbox::write_caller::WriteCaller;
 use crate::{Fatal, ReadPolicy, WriteError};
 
 /// The reply to a write that was applied.

@@ -1,6 +1,8 @@
 //! The state machine's task: applies entries in order, answers the writes that wait for them, builds and installs
 //! snapshots.
 
+pub(crate) mod chunks;
+pub(crate) mod pending_writes;
 #[cfg(test)]
 mod tests;
 
@@ -22,11 +24,11 @@ use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembershi
 use openraft_replication::SnapshotProvider;
 use tokio::sync::{Mutex, oneshot};
 
-use crate::batches::Batches;
+use crate::apply::chunks::Batches;
+use crate::apply::pending_writes::PendingWrites;
 use crate::inbox::Inbox;
-use crate::log_reader::{Intact, LogReader};
-use crate::message::{Notification, RaftMsg, WriteResult};
-use crate::pending::PendingWrites;
+use crate::inbox::message::{Notification, RaftMsg, WriteResult};
+use crate::log::reader::{Intact, LogReader};
 use crate::{Fatal, ForwardToLeader, WriteError, WriteReply};
 
 /// A command for the state machine.

@@ -1,6 +1,8 @@
 //! Starts a node: checks and recovers what the log store and the state machine contain, then starts the tasks. Also
 //! ends them.
 
+mod restore;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -15,21 +17,21 @@ use openraft_engine::RaftEntry as _;
 use openraft_engine::{ClusterVersion, Engine, LogId, LogIdOptionExt, RestartState};
 use tokio::sync::{Mutex, oneshot, watch};
 
-use crate::batches::Batches;
-use crate::budget::{Budget, SharedBudget};
+use crate::apply::chunks::Batches;
+use crate::apply::pending_writes::PendingWrites;
+use crate::apply::{Applier, StateMachineLane};
 use crate::core::{End, RaftCore, Work};
-use crate::gate::Gate;
+use crate::handle::HandleState;
+use crate::host::sleepers::Sleepers;
+use crate::inbox::gate::Gate;
 use crate::inbox::{Inbox, Owned};
-use crate::leadership::Hooks;
-use crate::log_reader::LogReader;
-use crate::pending::PendingWrites;
-use crate::raft::HandleState;
-use crate::restore::{Ask, Restoring, lacks_its_state};
-use crate::sleepers::Sleepers;
-use crate::snapshot_failure::LastSnapshot;
-use crate::state_machine::{Applier, StateMachineLane};
-use crate::tail::Tail;
-use crate::write_times::Counted;
+use crate::log::budget::{Budget, SharedBudget};
+use crate::log::reader::LogReader;
+use crate::log::tail::Tail;
+use crate::observe::leadership::Hooks;
+use crate::observe::snapshot_failure::LastSnapshot;
+use crate::observe::write_times::Counted;
+use crate::start::restore::{Ask, Restoring, lacks_its_state};
 use crate::{Fatal, InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
 
 impl<C: RaftTypeConfig> Raft<C> {

@@ -8,8 +8,8 @@ use openraft_adapters::memory::{MemApp, MemDisk, MemStateMachine};
 
 use super::*;
 use crate::T;
-use crate::caller::WriteCaller;
-use crate::pending::PendingWrite;
+use crate::apply::pending_writes::PendingWrite;
+use crate::inbox::write_caller::WriteCaller;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Nothing;

@@ -16,7 +16,7 @@ use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
 use crate::StartError;
-use crate::fetch::{Donor, NoSnapshot};
+use crate::log::fetch::{Donor, NoSnapshot};
 use crate::start::logged_at;
 
 /// The pause after no member has sent a snapshot. It doubles each time, up to the longest.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig};
 use openraft_replication::TailReader;
 
-use crate::budget::Budget;
+use crate::log::budget::Budget;
 
 /// The newest entries of the log.
 ///
