@@ -16,7 +16,7 @@
 //!   the library.
 //! - [`MembershipChange`]: what can be changed. One change can lead from any set of voters to any other.
 //! - [`ClusterVersion`]: which additions of newer releases the members may use.
-//! - [`Vote`], [`LogId`], [`Membership`], [`Timestamp`]: the values that the engine computes with. [`quorum`]: how it
+//! - [`Vote`], [`LogId`], [`LogIds`], [`Membership`], [`Timestamp`]: the values that the engine computes with. [`quorum`]: how it
 //!   counts votes and acknowledgements.
 //!
 //! Sources: D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended Version)" (the
@@ -52,6 +52,7 @@ pub use command::{
 pub use config::{ConfigError, EngineConfig};
 pub use engine::{Engine, Misfit, NotProposed, Proposed, RestartState, ServerState, Stall, StepDown};
 pub use log_id::{LeaderId, LogId, LogIdOptionExt};
+pub use log_ids::LogIds;
 pub use membership::{InvalidMembership, Member, Membership, StoredMembership};
 pub use membership_change::{ChangePrecondition, InvalidChange, MembershipChange, NewNode};
 pub use message::{

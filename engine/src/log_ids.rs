@@ -7,7 +7,8 @@ use crate::{LogId, LogIdOptionExt, NodeId};
 /// The log ids of a log, without its entries: where the log begins and ends, and where the entries of each leader
 /// begin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct LogIds<NID> {
+#[non_exhaustive]
+pub struct LogIds<NID> {
     purged: Option<LogId<NID>>,
     /// The first log id of each leader after `purged`, ascending in leader id and index.
     starts: SmallVec<[LogId<NID>; 2]>,
@@ -15,7 +16,9 @@ pub(crate) struct LogIds<NID> {
 }
 
 impl<NID: NodeId> LogIds<NID> {
-    pub(crate) fn new(purged: Option<LogId<NID>>, starts: Vec<LogId<NID>>, last: Option<LogId<NID>>) -> Self {
+    /// The log that follows the entry `purged` and ends with `last`, which is `purged` if the log is empty. `starts` has the
+    /// first log id of each leader after `purged`, in ascending order.
+    pub fn new(purged: Option<LogId<NID>>, starts: Vec<LogId<NID>>, last: Option<LogId<NID>>) -> Self {
         Self { purged, starts: starts.as_slice().into(), last }
     }
 
@@ -35,7 +38,7 @@ impl<NID: NodeId> LogIds<NID> {
     }
 
     /// The log id at `index`, if the log has this entry or it is the last purged one.
-    pub(crate) fn get(&self, index: u64) -> Option<LogId<NID>> {
+    pub fn get(&self, index: u64) -> Option<LogId<NID>> {
         if self.purged.index() == Some(index) {
             return self.purged;
         }
@@ -52,7 +55,7 @@ impl<NID: NodeId> LogIds<NID> {
     }
 
     /// Whether the log has exactly this entry, or it is the last purged one.
-    pub(crate) fn holds(&self, log_id: &LogId<NID>) -> bool {
+    pub fn holds(&self, log_id: &LogId<NID>) -> bool {
         self.get(log_id.index) == Some(*log_id)
     }
 
