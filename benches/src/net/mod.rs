@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::usage;
-use neighbours::{Identified, T};
+use neighbours::T;
 
 /// How many neighbours there are.
 pub const NEIGHBOURS: u64 = 2;
@@ -179,7 +179,7 @@ async fn turn(
             }
         }
         Lane::Raft { groups, tls } => {
-            let mut network = HttpNetwork::<T>::new(Arc::new(Identified(1)), HttpOptions::default());
+            let mut network = HttpNetwork::<T>::new(neighbours::identity(1), HttpOptions::default());
             if tls {
                 network = network.with_tls(certificates::open(certificates).map_err(|e| e.to_string())?);
             }

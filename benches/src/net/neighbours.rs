@@ -11,10 +11,10 @@ use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Incoming;
+use openraft_adapters::memory::MemIdentity;
 use openraft_adapters::{
-    AppendEntriesRequest, FormReply, FormRequest, FormationServer, Identity, IdentityStore, JoinReply,
-    JoinRequest, JoinServer, RaftServer, ServerError, SnapshotHeaderOf, SnapshotReplyOf, SnapshotSink,
-    StorageError,
+    AppendEntriesRequest, FormReply, FormRequest, FormationServer, Identity, JoinReply, JoinRequest,
+    JoinServer, RaftServer, ServerError, SnapshotHeaderOf, SnapshotReplyOf, SnapshotSink,
 };
 use openraft_engine::{
     AppendReply, AppendResult, BasicNode, ClusterId, HeartbeatReply, HeartbeatRequest, ReadIndexReply,
@@ -36,26 +36,9 @@ pub fn replica(node_id: u64) -> Replica<u64> {
 }
 
 /// The identity of the node with this id, in the one cluster of the benchmark.
-#[derive(Clone, Copy, Debug)]
-pub struct Identified(pub u64);
-
-#[async_trait]
-impl IdentityStore<T> for Identified {
-    fn identity(&self) -> Identity<u64> {
-        Identity {
-            replica: replica(self.0),
-            cluster_name: "bench".to_owned(),
-            cluster_id: Some(ClusterId(1)),
-        }
-    }
-
-    async fn record_peer(&self, peer: Replica<u64>) -> Result<Replica<u64>, StorageError> {
-        Ok(peer)
-    }
-
-    async fn record_cluster(&self, _: ClusterId) -> Result<(), StorageError> {
-        Ok(())
-    }
+pub fn identity(node_id: u64) -> Arc<MemIdentity<T>> {
+    let (cluster_name, cluster_id) = ("bench".to_owned(), Some(ClusterId(1)));
+    Arc::new(MemIdentity::new(Identity { replica: replica(node_id), cluster_name, cluster_id }))
 }
 
 /// A core that acknowledges every append, and supports no other message.
@@ -147,7 +130,7 @@ pub async fn run(groups: u64, payload: usize, files: &Path) -> Result<(), String
             let kind = if tls.is_some() { &mut addresses.tls } else { &mut addresses.plain };
             kind.push(at(&listener)?);
             let parts = ServerParts {
-                identity: Arc::new(Identified(id)),
+                identity: identity(id),
                 raft: cores.clone(),
                 formation: Arc::new(Closed),
                 join: Arc::new(Closed),

@@ -2,32 +2,17 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use openraft_adapters::memory::MemIdentity;
 use openraft_adapters::{
-    FormReply, FormRequest, FormationServer, Identity, IdentityStore, JoinReply, JoinRequest, JoinServer,
+    FormReply, FormRequest, FormationServer, Identity, JoinReply, JoinRequest, JoinServer,
 };
 use openraft_engine::{ClusterId, Replica};
 use openraft_network_http::{HttpNetwork, HttpOptions, RaftSlot, ServerLimits, ServerParts, serve};
 
 use super::*;
 
-/// A node of a cluster that is complete.
-struct Formed(u64);
-
-#[async_trait::async_trait]
-impl IdentityStore<Types> for Formed {
-    fn identity(&self) -> Identity<u64> {
-        let replica = Replica { node_id: self.0, store_id: StoreId(self.0.into()) };
-        Identity { replica, cluster_name: "openraft".to_owned(), cluster_id: Some(ClusterId(1)) }
-    }
-
-    async fn record_peer(&self, _: Replica<u64>) -> Result<Replica<u64>, StorageError> {
-        unreachable!("the cluster is formed")
-    }
-
-    async fn record_cluster(&self, _: ClusterId) -> Result<(), StorageError> {
-        unreachable!("the cluster is formed")
-    }
-}
+/// The cluster is complete: nobody forms or joins it.
+struct Formed;
 
 #[async_trait::async_trait]
 impl FormationServer<Types> for Formed {
@@ -47,7 +32,9 @@ impl JoinServer<Types> for Formed {
 async fn start(id: u64, questions: Arc<AtomicI64>) -> (Node, BasicNode) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = BasicNode::new(listener.local_addr().unwrap().to_string());
-    let (identity, raft) = (Arc::new(Formed(id)), RaftSlot::<Types>::new());
+    let replica = Replica { node_id: id, store_id: StoreId(id.into()) };
+    let identity = Identity { replica, cluster_name: "openraft".to_owned(), cluster_id: Some(ClusterId(1)) };
+    let (identity, raft) = (Arc::new(MemIdentity::<Types>::new(identity)), RaftSlot::<Types>::new());
     let count: Rewrite = Arc::new(move |_, reply| {
         questions.fetch_add(1, Ordering::Relaxed);
         reply
@@ -61,14 +48,8 @@ async fn start(id: u64, questions: Arc<AtomicI64>) -> (Node, BasicNode) {
         Box::new(|_, _| Box::new(MemStateMachine::<Types, Sum>::new())),
     );
     let (app, limits) = (axum::Router::<()>::new(), ServerLimits::default());
-    let server = ServerParts {
-        identity: identity.clone(),
-        raft,
-        formation: identity.clone(),
-        join: identity,
-        app,
-        limits,
-    };
+    let server =
+        ServerParts { identity, raft, formation: Arc::new(Formed), join: Arc::new(Formed), app, limits };
     tokio::spawn(serve(listener, server, std::future::pending()));
     (Node::start(parts).await.unwrap(), address)
 }

@@ -1,6 +1,5 @@
 //! Nodes whose parts are an author's own: stores, state machine, network, clock and listener.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,43 +8,18 @@ use crate::http::{request, request_with};
 use crate::shared::{Words, end, listeners, tokio_listener};
 use async_trait::async_trait;
 use openraft_adapters::engine::{ClusterId, Replica, StoreId};
-use openraft_adapters::memory::{MemApp, MemDisk, MemSnapshots, MemStateMachine};
+use openraft_adapters::memory::{MemApp, MemDisk, MemIdentity, MemSnapshots, MemStateMachine};
 use openraft_adapters::{
     Env, FormReply, FormRequest, FormationNetwork, Identity, IdentityStore, JoinNetwork, JoinReply,
-    JoinRequest, LogIdOf, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig, ReplicaOf, Spawn,
-    StorageError, TaskHandle,
+    JoinRequest, LogIdOf, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig, Spawn, TaskHandle,
 };
 use openraft_network_http::{HttpNetwork, HttpOptions};
 use openraft_node::{BasicNode, Consistency, Node, NodeBuilder, NodeTypes, OfApp, RaftNode, Token};
 
 /// An identity in memory, which outlives the node as a directory would.
-struct MemIdentity<C: RaftTypeConfig> {
-    own: Mutex<Identity<C::NodeId>>,
-    peers: Mutex<BTreeMap<C::NodeId, ReplicaOf<C>>>,
-}
-
-impl<C: RaftTypeConfig<NodeId = u64>> MemIdentity<C> {
-    fn new(node_id: u64) -> Arc<Self> {
-        let replica = Replica { node_id, store_id: StoreId(u128::from(node_id) + 100) };
-        let identity = Identity { replica, cluster_name: "own".to_owned(), cluster_id: None };
-        Arc::new(Self { own: Mutex::new(identity), peers: Mutex::default() })
-    }
-}
-
-#[async_trait]
-impl<C: RaftTypeConfig> IdentityStore<C> for MemIdentity<C> {
-    fn identity(&self) -> Identity<C::NodeId> {
-        self.own.lock().unwrap().clone()
-    }
-
-    async fn record_peer(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
-        Ok(*self.peers.lock().unwrap().entry(peer.node_id).or_insert(peer))
-    }
-
-    async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
-        self.own.lock().unwrap().cluster_id = Some(cluster_id);
-        Ok(())
-    }
+fn identity<C: RaftTypeConfig<NodeId = u64>>(node_id: u64) -> Arc<MemIdentity<C>> {
+    let replica = Replica { node_id, store_id: StoreId(u128::from(node_id) + 100) };
+    Arc::new(MemIdentity::new(Identity { replica, cluster_name: "own".to_owned(), cluster_id: None }))
 }
 
 /// The data that survives a restart of the node.
@@ -58,7 +32,7 @@ struct Kept {
 
 impl Kept {
     fn new(id: u64) -> Self {
-        Self { identity: MemIdentity::new(id), disk: MemDisk::new(), snapshots: MemSnapshots::new() }
+        Self { identity: identity(id), disk: MemDisk::new(), snapshots: MemSnapshots::new() }
     }
 
     fn builder(&self) -> NodeBuilder<NodeTypes<Words>, OfApp<Words>> {
@@ -215,7 +189,7 @@ async fn a_full_state_machine_a_network_and_an_env_of_the_authors_own_make_a_nod
     let (formed, names) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let mut nodes = Vec::new();
     for (id, _, listener) in bound {
-        let identity: Arc<dyn IdentityStore<Types>> = MemIdentity::new(id);
+        let identity: Arc<dyn IdentityStore<Types>> = identity(id);
         let machine = MemStateMachine::<Types, Sum>::new();
         let state = machine.reader();
         let network = HttpNetwork::new(identity.clone(), HttpOptions::default());

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use openraft_adapters::memory::MemIdentity;
 use openraft_adapters::{
-    Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer, NetworkError, StorageError,
+    Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer, NetworkError,
 };
 use openraft_core::join::{Admission, JoinError, Joining};
 use openraft_core::{Config, ServerState};
@@ -14,29 +15,15 @@ use openraft_tests::cluster::{Cluster, Names, replica};
 
 const CLUSTER: ClusterId = ClusterId(77);
 
-/// A directory's identity, in memory.
-struct Directory(Mutex<Identity<u64>>);
-
-impl Directory {
-    fn new(replica: Replica<u64>, cluster_id: Option<ClusterId>) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Identity { replica, cluster_name: "shop".to_owned(), cluster_id })))
-    }
+fn identity(replica: Replica<u64>, cluster_id: Option<ClusterId>) -> Identity<u64> {
+    Identity { replica, cluster_name: "shop".to_owned(), cluster_id }
 }
 
-#[async_trait]
-impl IdentityStore<Names> for Directory {
-    fn identity(&self) -> Identity<u64> {
-        self.0.lock().unwrap().clone()
-    }
+/// A directory's identity, in memory.
+type Directory = MemIdentity<Names>;
 
-    async fn record_peer(&self, peer: Replica<u64>) -> Result<Replica<u64>, StorageError> {
-        Ok(peer)
-    }
-
-    async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
-        self.0.lock().unwrap().cluster_id = Some(cluster_id);
-        Ok(())
-    }
+fn directory(replica: Replica<u64>, cluster_id: Option<ClusterId>) -> Arc<Directory> {
+    Arc::new(Directory::new(identity(replica, cluster_id)))
 }
 
 /// The members that answer, by address.
@@ -45,7 +32,7 @@ struct Members(BTreeMap<String, Admission<Names>>);
 impl Members {
     fn of(cluster: &Cluster) -> Self {
         let member = |(id, node): (&u64, &openraft_tests::cluster::Node)| {
-            let directory = Directory::new(replica(*id), Some(CLUSTER));
+            let directory = directory(replica(*id), Some(CLUSTER));
             (format!("node {id}"), Admission::new(directory, node.raft.clone()))
         };
         Self(cluster.nodes.iter().map(member).collect())
@@ -87,7 +74,7 @@ async fn whichever_member_is_asked_the_node_is_admitted_and_becomes_a_voter() {
     let members = Members::of(&cluster);
     let written = cluster.raft(leader).client_write("before".into()).await.unwrap();
     cluster.start_empty(replica(4)).await;
-    let directory = Directory::new(replica(4), None);
+    let directory = directory(replica(4), None);
     // The first is down, the second does not lead.
     let asked = [9, cluster.others(leader)[0]];
     let joined = joining(&directory, &asked, true).join(&members, &Env::tokio()).await.unwrap();
@@ -105,7 +92,7 @@ async fn a_node_that_joins_as_a_learner_stays_one() {
     let mut cluster = Cluster::start(3, Config::default()).await;
     let members = Members::of(&cluster);
     cluster.start_empty(replica(4)).await;
-    let directory = Directory::new(replica(4), None);
+    let directory = directory(replica(4), None);
     joining(&directory, &[1, 2, 3], false).join(&members, &Env::tokio()).await.unwrap();
     becomes(&cluster, 4, ServerState::Learner).await;
     Env::tokio().sleep(std::time::Duration::from_secs(10)).await;
@@ -139,7 +126,7 @@ impl JoinNetwork<Names> for Outdated {
 
 #[tokio::test(start_paused = true)]
 async fn a_joiner_that_is_still_taken_for_the_leader_does_not_ask_itself() {
-    let directory = Directory::new(replica(4), None);
+    let directory = directory(replica(4), None);
     let members = Outdated { answers: Mutex::new(3) };
     let joining = joining(&directory, &[1], true);
     let waiting = joining.waiting();
@@ -160,7 +147,7 @@ async fn a_joiner_waits_while_nobody_leads_and_is_admitted_when_somebody_does() 
         wait.metrics(|m| m.current_leader.is_none(), "no leader").await.unwrap();
     }
     cluster.start_empty(replica(4)).await;
-    let directory = Directory::new(replica(4), None);
+    let directory = directory(replica(4), None);
     let joining = joining(&directory, &[1, 2, 3], true);
     let mut waiting = joining.waiting();
     let env = Env::tokio();
@@ -179,8 +166,9 @@ async fn whoever_may_not_join_is_told_why_and_what_to_do() {
     let cluster = Cluster::start(3, Config::default()).await;
     let members = Members::of(&cluster);
     let refusal = async |replica: Replica<u64>, change: fn(&mut Identity<u64>)| {
-        let directory = Directory::new(replica, None);
-        change(&mut directory.0.lock().unwrap());
+        let mut me = identity(replica, None);
+        change(&mut me);
+        let directory = Arc::new(Directory::new(me));
         let others: Vec<u64> = (1..=3).filter(|id| *id != replica.node_id).collect();
         match joining(&directory, &others, true).join(&members, &Env::tokio()).await {
             Err(JoinError::Refused { reason }) => reason,
@@ -195,7 +183,7 @@ async fn whoever_may_not_join_is_told_why_and_what_to_do() {
     assert!(reason.contains("this is the cluster \"shop\", not \"bank\""), "{reason}");
     let reason = refusal(replica(4), |me| me.cluster_id = Some(ClusterId(78))).await;
     assert!(reason.contains("your directory belongs to the cluster"), "{reason}");
-    let directory = Directory::new(replica(4), None);
+    let directory = directory(replica(4), None);
     let same_address = Joining::new(directory, address(2), vec![address(1)], true);
     let refused = same_address.join(&members, &Env::tokio()).await.unwrap_err().to_string();
     assert!(refused.contains("node 2 of this cluster has the address"), "{refused}");
