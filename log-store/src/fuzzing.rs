@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_adapters::engine::{BasicNode, LogId, Membership, StoreId, Vote};
 use openraft_adapters::fuzzing::{Cut, Decoder, SERDE_BASE_BYTES, Types};
 use openraft_adapters::{Entry, EntryPayload, EntryRange};
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::evidence::Reach;
@@ -16,7 +17,7 @@ use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, Buffer};
 use crate::writer::Writer;
-use crate::{LogOptions, OpenError, locked, store};
+use crate::{LogOptions, OpenError, store};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[LOG_RECORD, LOG_EVIDENCE, LOG_FILE, LOG_ROUNDS];
@@ -102,10 +103,10 @@ fn start(files: Arc<Files>) -> Result<Writer<Types>, OpenError> {
 /// Opens the log, and reads the state and the entries of every group.
 fn read_all(files: Arc<Files>) -> Result<(), String> {
     let writer = start(files).map_err(|error| error.to_string())?;
-    for group in locked(&writer.shared.groups).values() {
-        locked(&group.state).to_log_state()?;
-        let (first, end) = locked(&group.state).bounds();
-        let parts: Vec<_> = locked(&group.index).extents.iter().map(|part| part.first..part.end).collect();
+    for group in writer.shared.groups.lock().values() {
+        group.state.lock().to_log_state()?;
+        let (first, end) = group.state.lock().bounds();
+        let parts: Vec<_> = group.index.lock().extents.iter().map(|part| part.first..part.end).collect();
         for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
             // Damaged entries are an error here, and no reason to refuse the log.
             if let Ok(entries) = crate::log::read(group, indexes.clone(), u64::MAX) {
@@ -148,13 +149,13 @@ fn written() -> Vec<Vec<u8>> {
     let mut writer = start(files.clone()).expect("an empty log opens");
     writer.sizes = FILE_BYTES..=FILE_BYTES;
     let group = Group::new(3);
-    locked(&writer.shared.groups).insert(group.id, group.clone());
+    writer.shared.groups.lock().insert(group.id, group.clone());
     for works in [first, second] {
         writer.next_segment(0).expect("memory does not fail");
         let round: Vec<_> = works.into_iter().map(|work| (group.clone(), work)).collect();
         assert!(writer.round(&round).is_ok_and(|refused| refused.is_empty()));
     }
-    let content = |id| locked(&locked(&files.0)[&id].bytes).clone();
+    let content = |id| files.0.lock()[&id].bytes.lock().clone();
     writer.journal.segments.values().map(|segment| content(segment.file.id())).collect()
 }
 
@@ -226,20 +227,20 @@ impl Files {
 
 impl Disk for Files {
     fn list(&self) -> io::Result<Vec<u64>> {
-        Ok(locked(&self.0).keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
+        Ok(self.0.lock().keys().copied().filter(|id| !EVIDENCE.contains(id)).collect())
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
-        Ok(locked(&self.0).get(&id).ok_or(io::ErrorKind::NotFound)?.clone())
+        Ok(self.0.lock().get(&id).ok_or(io::ErrorKind::NotFound)?.clone())
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
-        locked(&self.0).insert(id, Arc::new(File { id, bytes: vec![0; bytes as usize].into() }));
+        self.0.lock().insert(id, Arc::new(File { id, bytes: vec![0; bytes as usize].into() }));
         self.open(id)
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
-        locked(&self.0).remove(&id);
+        self.0.lock().remove(&id);
         Ok(())
     }
 
@@ -255,16 +256,16 @@ impl SegmentFile for File {
     }
 
     fn len(&self) -> u64 {
-        locked(&self.bytes).len() as u64
+        self.bytes.lock().len() as u64
     }
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        bytes.copy_from_slice(&locked(&self.bytes)[at as usize..][..bytes.len()]);
+        bytes.copy_from_slice(&self.bytes.lock()[at as usize..][..bytes.len()]);
         Ok(())
     }
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        locked(&self.bytes)[at as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.bytes.lock()[at as usize..][..bytes.len()].copy_from_slice(bytes);
         Ok(())
     }
 
@@ -280,9 +281,9 @@ mod tests {
     #[test]
     fn the_seeds_reach_the_entries_behind_stored_points_and_the_outlines() {
         let seeds = (LOG_ROUNDS.seeds)();
-        let group = |seed: &[u8]| locked(&start(sealed(seed).unwrap()).unwrap().shared.groups)[&3].clone();
+        let group = |seed: &[u8]| start(sealed(seed).unwrap()).unwrap().shared.groups.lock()[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
         assert_eq!(crate::log::read(&group(&seeds[1]), 1..8, u64::MAX).unwrap().len(), 7);
-        assert_eq!(locked(&group(&seeds[2]).index).damaged.to_vec(), [Range { start: 0, end: 6 }]);
+        assert_eq!(group(&seeds[2]).index.lock().damaged.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }

@@ -1,18 +1,19 @@
 //! A group of the store: its state, and where its entries lie.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
+use parking_lot::Mutex;
 
 use crate::damaged::Damaged;
 use crate::draft::{Draft, Small, encode_to};
 use crate::extents::{Extents, Written};
 use crate::mark::Mark;
+use crate::outline;
 use crate::record::Kind;
 use crate::state::GroupState;
-use crate::{locked, outline};
 
 /// Only the writer changes a group. Readers look at `index`.
 pub(crate) struct Group<C: RaftTypeConfig> {
@@ -110,7 +111,7 @@ impl<C: RaftTypeConfig> Group<C> {
 
     /// Like [`change`](Self::change), but after an error, every later write is refused for the same reason, until the log is removed.
     pub(crate) fn change_or_refuse(&self, work: &Work<C>) -> Result<bool, StorageError> {
-        let mut refused = locked(&self.refused);
+        let mut refused = self.refused.lock();
         match (work, &*refused) {
             (Work::Mark(_), _) => return Ok(true),
             (Work::Remove, _) | (_, None) => {}
@@ -126,7 +127,7 @@ impl<C: RaftTypeConfig> Group<C> {
     /// # Errors
     /// If the log cannot be changed in this way.
     pub(crate) fn change(&self, work: &Work<C>) -> Result<bool, StorageError> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let refused = |what: String, reason: String| {
             StorageError::message(format!("{what} in the log of group {}", self.id), reason)
         };

@@ -65,4 +65,3 @@ pub use error::{Damage, OpenError};
 pub use log::GroupLog;
 pub(crate) use store::SharedLogs;
 pub use store::{LogMetrics, LogOptions, LogStore};
-pub(crate) use system::locked;

@@ -15,7 +15,6 @@ use crate::entries;
 use crate::error::ReadFailure;
 use crate::extents::Location;
 use crate::group::{Group, Work};
-use crate::locked;
 use crate::mark::Mark;
 use crate::queue::Submission;
 use crate::store::{Handle, ReadOnly};
@@ -61,7 +60,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
 impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
         self.handle.shared.queue.shown(&self.group).await?;
-        let state = locked(&self.group.state).to_log_state();
+        let state = self.group.state.lock().to_log_state();
         let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
         let vote = match self.handle.shared.mark() {
             // This log may be the only true one, and that must not be hidden.
@@ -103,7 +102,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
-        locked(&self.group.state).last_membership()
+        self.group.state.lock().last_membership()
     }
 
     fn is_set_back(&self) -> bool {
@@ -111,7 +110,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn damaged(&self) -> Vec<Range<u64>> {
-        locked(&self.group.index).damaged.to_vec()
+        self.group.index.lock().damaged.to_vec()
     }
 
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
@@ -152,7 +151,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
         let wanted = next..indexes.end;
         let action = || reading(group.id, &wanted);
         let place = {
-            let index = locked(&group.index);
+            let index = group.index.lock();
             if truncations.replace(index.truncations).is_some_and(|before| before != index.truncations) {
                 // What was read so far may have been replaced.
                 (run, next, weight) = (EntryRange::empty(), indexes.start, 0);
@@ -170,7 +169,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
         let entries = match read_at(group.id, &place, next..indexes.end, max_bytes - weight) {
             Ok(entries) => entries,
             Err((lost, error)) => {
-                let mut index = locked(&group.index);
+                let mut index = group.index.lock();
                 if truncations == Some(index.truncations) {
                     index.damaged.add(lost);
                     return Err(error.into());

@@ -1,15 +1,15 @@
 //! The writes that wait for the writer.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_adapters::{IoFlushed, RaftTypeConfig, StorageError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::group::{Group, Work};
-use crate::locked;
 
 /// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for the last.
 const ROUND_BYTES: u64 = 4 << 20;
@@ -87,7 +87,7 @@ impl<C: RaftTypeConfig> Queue<C> {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState<C>> {
-        locked(&self.state)
+        self.state.lock()
     }
 
     pub(crate) fn submit(&self, submission: Submission<C>) {
@@ -130,7 +130,7 @@ impl<C: RaftTypeConfig> Queue<C> {
                 return None;
             }
             state.sleeps = true;
-            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.work.wait(&mut state);
         }
         state.sleeps = false;
         let mut bytes = 0;
@@ -189,8 +189,9 @@ impl<C: RaftTypeConfig> Queue<C> {
 
     /// Waits for `pause`. Returns `false` at once if the queue is closed.
     pub(crate) fn pause(&self, pause: Duration) -> bool {
-        let waited = self.work.wait_timeout_while(self.lock(), pause, |state| !state.closed);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.closed
+        let mut state = self.lock();
+        self.work.wait_while_for(&mut state, |state| !state.closed, pause);
+        !state.closed
     }
 
     pub(crate) fn failure(&self) -> Option<StorageError> {

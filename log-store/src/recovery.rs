@@ -13,7 +13,6 @@ use crate::error::{Damage, OpenError};
 use crate::evidence::{Evidence, Reach};
 use crate::group::Group;
 use crate::journal::{Active, Journal};
-use crate::locked;
 use crate::mark::Mark;
 use crate::replay::Replay;
 use crate::rounds::{End, Rounds};
@@ -179,7 +178,7 @@ impl<C: RaftTypeConfig> Opened<C> {
     /// Entries whose segment is gone are damaged.
     fn note_missing_entries(&self) {
         for group in self.groups.values() {
-            let index = &mut *locked(&group.index);
+            let index = &mut *group.index.lock();
             for part in index.extents.iter().filter(|part| part.segment.file.len() == 0) {
                 let (entries, file) = (part.first..part.end, &part.segment.name);
                 tracing::error!(

@@ -11,7 +11,6 @@ use crate::disk::SegmentFile;
 use crate::error::OpenError;
 use crate::extents::{Extents, StoredExtent, Written};
 use crate::group::{Group, Work};
-use crate::locked;
 use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::recovery::Groups;
@@ -53,10 +52,10 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
                 return Ok(());
             }
             Kind::Moved => {
-                if first == end || end > locked(&group.state).bounds().1 {
+                if first == end || end > group.state.lock().bounds().1 {
                     return Err(damaged("entries are stored again that the log does not have".to_owned()));
                 }
-                self.points += locked(&group.index).moved(&written);
+                self.points += group.index.lock().moved(&written);
                 return Ok(());
             }
             Kind::Entries => {
@@ -71,7 +70,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             Kind::Remove => Work::Remove,
         };
         group.change(&work).map_err(|e| damaged(e.to_string()))?;
-        self.points += locked(&group.index).show(&work, &written);
+        self.points += group.index.lock().show(&work, &written);
         self.groups.insert(head.group, group);
         Ok(())
     }
@@ -96,7 +95,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             && let Some(group) = self.groups.get(&head.group)
         {
             let entries = head.first..head.first.saturating_add(head.count.into());
-            locked(&group.index).damaged.add(entries);
+            group.index.lock().damaged.add(entries);
         }
         Ok(())
     }
@@ -133,14 +132,14 @@ fn append<C: RaftTypeConfig>(
     entries: Vec<impl RaftEntry<C::NodeId, C::Node>>,
     written: &Written<'_>,
 ) -> Result<u64, String> {
-    let mut state = locked(&group.state);
+    let mut state = group.state.lock();
     let first = state.bounds().1;
     state.append(entries)?;
     let (stated, found) = (written.first..written.end, first..state.bounds().1);
     if stated != found || found.is_empty() {
         return Err(format!("a record of the entries {stated:?} holds {found:?}"));
     }
-    Ok(locked(&group.index).append(written))
+    Ok(group.index.lock().append(written))
 }
 
 /// A placeholder for a segment whose file is gone or recycled. This is normal if a later record purges its entries.

@@ -2,11 +2,12 @@
 //! waits for this.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
 use crate::disk::{Disk, SegmentFile};
-use crate::locked;
 use crate::system::is_full;
 
 /// The most files that are kept for later. Others are removed.
@@ -66,7 +67,7 @@ impl Spares {
     /// Asks the thread for a file of at least `bytes`, unless there is one.
     pub(crate) fn prepare(&self, bytes: u64) {
         let (state, changed) = &*self.state;
-        let mut state = locked(state);
+        let mut state = state.lock();
         if self.thread.is_some() && !state.files.iter().any(|file| file.len() >= bytes) {
             state.wanted = Some(bytes);
             changed.notify_all();
@@ -76,7 +77,7 @@ impl Spares {
     /// A file of at least `bytes`, with any content. It has about `usual` bytes if there is a choice.
     pub(crate) fn take(&self, bytes: u64, usual: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let (shared, changed) = &*self.state;
-        let mut state = locked(shared);
+        let mut state = shared.lock();
         loop {
             let fitting = state.files.iter().enumerate().filter(|(_, file)| file.len() >= bytes);
             if let Some((at, _)) = fitting.min_by_key(|(_, file)| file.len().abs_diff(usual)) {
@@ -85,7 +86,7 @@ impl Spares {
             if !state.making {
                 break;
             }
-            state = changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner);
+            changed.wait(&mut state);
         }
         state.wanted = None;
         let id = state.next_id;
@@ -102,14 +103,14 @@ impl Spares {
 
     /// Takes back a file that is not needed any more.
     pub(crate) fn give(&self, file: Arc<dyn SegmentFile>) {
-        let mut state = locked(&self.state.0);
+        let mut state = self.state.0.lock();
         state.keep(file);
         self.remove_unwanted(state);
     }
 
     /// Removes a file. If this fails, the next start finds the file and uses it again.
     pub(crate) fn remove(&self, id: u64) {
-        let mut state = locked(&self.state.0);
+        let mut state = self.state.0.lock();
         state.unwanted.push(id);
         self.remove_unwanted(state);
     }
@@ -132,19 +133,19 @@ fn remove(disk: &dyn Disk, id: u64) {
 }
 
 fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)) {
-    let mut state = locked(shared);
+    let mut state = shared.lock();
     loop {
         if let Some(id) = state.unwanted.pop() {
             drop(state);
             remove(disk, id);
-            state = locked(shared);
+            state = shared.lock();
             continue;
         }
         if state.closed {
             return;
         }
         let Some(bytes) = state.wanted.take() else {
-            state = changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner);
+            changed.wait(&mut state);
             continue;
         };
         state.making = true;
@@ -152,7 +153,7 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
         state.next_id += 1;
         drop(state);
         let made = disk.create(id, bytes);
-        state = locked(shared);
+        state = shared.lock();
         state.making = false;
         match made {
             Ok(file) => state.keep(file),
@@ -167,7 +168,7 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
 
 impl Drop for Spares {
     fn drop(&mut self) {
-        locked(&self.state.0).closed = true;
+        self.state.0.lock().closed = true;
         self.state.1.notify_all();
         if let Some(thread) = self.thread.take() {
             // It does not panic; if it did, there would be nothing to do about it here.

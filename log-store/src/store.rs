@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use openraft_adapters::{RaftTypeConfig, StorageError, flushed};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::directory::Directory;
@@ -21,7 +22,7 @@ use crate::queue::Queue;
 use crate::recovery::{self, Groups, Opened, Tags};
 use crate::system::sync_dir;
 use crate::writer::Writer;
-use crate::{evidence, locked, turnover};
+use crate::{evidence, turnover};
 
 /// How many reads of entries are under way at the same time. After a start, thousands of groups read their logs, and each read takes a
 /// thread and memory.
@@ -208,7 +209,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// [`RaftLogStorage`]: openraft_adapters::RaftLogStorage
     pub fn log(&self, group: u64) -> Arc<GroupLog<C>> {
         let group =
-            locked(&self.handle.shared.groups).entry(group).or_insert_with(|| Group::new(group)).clone();
+            self.handle.shared.groups.lock().entry(group).or_insert_with(|| Group::new(group)).clone();
         Arc::new(GroupLog::new(self.handle.clone(), group))
     }
 
@@ -270,18 +271,18 @@ impl<C: RaftTypeConfig> LogStore<C> {
 
     /// The groups that were written to, in ascending order.
     pub fn groups(&self) -> Vec<u64> {
-        let groups = locked(&self.handle.shared.groups);
-        groups.values().filter(|group| !locked(&group.state).is_new()).map(|group| group.id).collect()
+        let groups = self.handle.shared.groups.lock();
+        groups.values().filter(|group| !group.state.lock().is_new()).map(|group| group.id).collect()
     }
 
     /// The groups that have entries in a segment before the last two, each with about how many bytes its log has. When they purge
     /// these entries, old segments can be used again. Logs of less than 16 KiB are left out.
     pub fn old_logs(&self) -> BTreeMap<u64, u64> {
-        let groups: Vec<_> = locked(&self.handle.shared.groups).values().cloned().collect();
+        let groups: Vec<_> = self.handle.shared.groups.lock().values().cloned().collect();
         let (mut logs, mut newest) = (Vec::new(), 0);
         for group in groups {
             let (mut oldest, mut bytes) = (u64::MAX, 0);
-            for part in locked(&group.index).extents.iter() {
+            for part in group.index.lock().extents.iter() {
                 let segment = part.segment.seed.number;
                 (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
             }

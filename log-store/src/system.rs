@@ -31,13 +31,13 @@ pub async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StorageError> {
     let Ok(runtime) = Handle::try_current() else { return Ok(read()) };
-    let result = Arc::new(Mutex::new(None));
+    let result = Arc::new(parking_lot::Mutex::new(None));
     let slot = result.clone();
-    let work = Box::new(move || *locked(&slot) = Some(read()));
+    let work = Box::new(move || *slot.lock() = Some(read()));
     spawn(&runtime, work).await.map_err(|e| {
         StorageError::message("a read of the store", format!("the reading thread ended: {e}"))
     })?;
-    let read = locked(&result).take();
+    let read = result.lock().take();
     Ok(read.expect("a thread that did not panic has left its result"))
 }
 

@@ -18,7 +18,6 @@ use crate::entries;
 use crate::error::{Halt, ReadFailure};
 use crate::extents::Extent;
 use crate::group::Group;
-use crate::locked;
 use crate::mark::Mark;
 use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
@@ -45,15 +44,15 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.store_points()?;
         self.journal.release();
         let groups: Vec<_> = {
-            let mut groups = locked(&self.shared.groups);
+            let mut groups = self.shared.groups.lock();
             // Groups that were removed and have no handle any more.
-            groups.retain(|_, group| Arc::strong_count(group) > 1 || !locked(&group.state).is_new());
+            groups.retain(|_, group| Arc::strong_count(group) > 1 || !group.state.lock().is_new());
             groups.values().cloned().collect()
         };
         let known: Vec<_> = groups.iter().filter_map(|group| group_record(group)).collect();
         let mut live = BTreeMap::new();
         for group in &groups {
-            for part in locked(&group.index).extents.iter() {
+            for part in group.index.lock().extents.iter() {
                 *live.entry(part.segment.seed.number).or_insert(0) += part.bytes;
             }
         }
@@ -94,8 +93,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         let Some(active) = &mut self.journal.active else { return Ok(()) };
         let segment = active.segment.clone();
         let mut stored = Vec::new();
-        for group in locked(&self.shared.groups).values() {
-            for (first, points) in locked(&group.index).extents.to_store(&segment) {
+        for group in self.shared.groups.lock().values() {
+            for (first, points) in group.index.lock().extents.to_store(&segment) {
                 let draft = Draft::plain(Kind::Index, group.id, first, 0, encode_value(&points));
                 // Points that do not fit stay in memory.
                 if active.fits((draft.len_with_outline() + 2 * HEAD) as u64) {
@@ -107,7 +106,7 @@ impl<C: RaftTypeConfig> Writer<C> {
             self.sync()?;
         }
         for (group, first, at) in stored {
-            locked(&group.index).extents.stored(first, at);
+            group.index.lock().extents.stored(first, at);
         }
         Ok(())
     }
@@ -139,7 +138,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
         let mut moved = Vec::new();
         for group in groups {
-            let parts: Vec<Extent> = locked(&group.index).extents.iter().cloned().collect();
+            let parts: Vec<Extent> = group.index.lock().extents.iter().cloned().collect();
             for part in parts.iter().filter(|part| chosen.contains(&part.segment.seed.number)) {
                 match copy(group, part) {
                     Ok(copied) => moved.extend(copied.into_iter().map(|draft| (group.clone(), draft))),
@@ -166,12 +165,12 @@ fn copy<C: RaftTypeConfig>(group: &Group<C>, part: &Extent) -> Result<Vec<Draft<
 
 /// All that a start must know of a group, unless nothing was ever written to it.
 fn group_record<C: RaftTypeConfig>(group: &Group<C>) -> Option<Draft<Vec<u8>>> {
-    let state = locked(&group.state);
+    let state = group.state.lock();
     if state.is_new() {
         return None;
     }
     let state = encode_value(&*state);
     let count = state.len() as u32;
-    let body = encode_to(state, &locked(&group.index).extents.to_record());
+    let body = encode_to(state, &group.index.lock().extents.to_record());
     Some(Draft::repeated(Kind::Group, group.id, 0, count, body.into()))
 }

@@ -5,7 +5,7 @@
 //! release 0.2.0 do not say the id: requests that have begun with one of those name none.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use futures::future::{FutureExt, join_all};
@@ -15,6 +15,7 @@ use openraft_adapters::{
 };
 use openraft_core::Raft;
 use openraft_engine::{ClusterId, Timestamp};
+use parking_lot::Mutex;
 
 use crate::GroupError;
 use crate::identity::GroupIdentity;
@@ -39,14 +40,8 @@ pub(crate) struct Asker<C: RaftTypeConfig> {
 pub(crate) struct Asked {
     /// The group, if a node has answered that it was destroyed.
     pub(crate) ended: OnceLock<ClusterId>,
-    at: Mutex<Option<Timestamp>>,
-}
-
-impl Asked {
     /// When the last one was sent.
-    pub(crate) fn at(&self) -> MutexGuard<'_, Option<Timestamp>> {
-        self.at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    pub(crate) at: Mutex<Option<Timestamp>>,
 }
 
 fn not_now<N: openraft_engine::Node>(reason: impl ToString) -> JoinReply<N> {
@@ -67,7 +62,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
         let group_id = cluster_id.or(self.identity.group_id());
         let question = GroupQuestion::Join { node, promote };
         let mut request = GroupRequest { group: self.group, group_id, from, cluster_name, question };
-        let is_first = self.asked.at().is_none() && !self.raft.is_initialized();
+        let is_first = self.asked.at.lock().is_none() && !self.raft.is_initialized();
         if is_first && group_id.is_none() {
             let which = inquiry(self.group, from.node_id, &request.cluster_name);
             match self.network.ask_about_group(member, which).await? {
@@ -80,7 +75,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
                 reply => return Ok(self.judge(member, &request, reply).await),
             }
         }
-        *self.asked.at() = Some(self.env.now());
+        *self.asked.at.lock() = Some(self.env.now());
         let reply = self.network.ask_about_group(member, request.clone()).await?;
         Ok(self.judge(member, &request, reply).await)
     }

@@ -1,8 +1,9 @@
 //! The changes of groups that are under way: a group that is created, left or destroyed.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::GroupError;
@@ -46,7 +47,7 @@ impl Drop for Change {
 
 impl Changes {
     fn state(&self) -> MutexGuard<'_, ChangesState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// Begins a change, unless another one of this group is under way.

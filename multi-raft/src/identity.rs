@@ -1,12 +1,13 @@
 //! `GroupIdentity`: the identity of one replica, as `openraft-core` asks for it when the replica joins its group.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::{
     GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
 };
 use openraft_engine::{ClusterId, Replica};
+use parking_lot::Mutex;
 
 /// The record of a replica. The id of its group takes the place of a cluster id.
 pub(crate) struct GroupIdentity<C: RaftTypeConfig> {
@@ -28,17 +29,13 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         Self { group, node_id, cluster_name, store, record: Mutex::new(record) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, GroupRecord<C::Node>> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn record(&self) -> GroupRecord<C::Node> {
-        self.lock().clone()
+        self.record.lock().clone()
     }
 
     /// The id of the group that has admitted the replica, or that it asks to.
     pub(crate) fn group_id(&self) -> Option<ClusterId> {
-        self.lock().named_group()
+        self.record.lock().named_group()
     }
 
     /// Records which group the replica asks to admit it. This must be durable before the first request.
@@ -59,19 +56,19 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
 
     async fn replace(&self, record: GroupRecord<C::Node>) -> Result<(), StorageError> {
         self.store.record(self.group, Some(record.clone())).await?;
-        *self.lock() = record;
+        *self.record.lock() = record;
         Ok(())
     }
 
     pub(crate) fn replica(&self) -> ReplicaOf<C> {
-        Replica { node_id: self.node_id, store_id: self.lock().store_id }
+        Replica { node_id: self.node_id, store_id: self.record.lock().store_id }
     }
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> IdentityStore<C> for GroupIdentity<C> {
     fn identity(&self) -> Identity<C::NodeId> {
-        let cluster_id = self.lock().group_id;
+        let cluster_id = self.record.lock().group_id;
         Identity { replica: self.replica(), cluster_name: self.cluster_name.clone(), cluster_id }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
@@ -14,6 +14,7 @@ use openraft_adapters::{
 };
 use openraft_core::{Config, Fatal, Raft, RaftMetrics, SharedBudget, Sleepers};
 use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use crate::changes::Changes;
@@ -262,7 +263,7 @@ pub(crate) struct Groups<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Drop for Inner<C> {
     fn drop(&mut self) {
         // The network's server has a handle of each replica.
-        let groups = self.groups.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.get_mut();
         for group in groups.running.keys() {
             self.parts.mailboxes.close(*group);
         }
@@ -271,7 +272,7 @@ impl<C: RaftTypeConfig> Drop for Inner<C> {
 
 impl<C: RaftTypeConfig> Inner<C> {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Groups<C>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     /// How long a call waits for a group's leader.

@@ -1,13 +1,14 @@
 //! One running replica.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, TaskHandle};
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts, StartError};
 use openraft_engine::{ClusterId, ClusterVersion, MembershipChange, Misfit, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::GroupError;
@@ -78,7 +79,7 @@ impl<C: RaftTypeConfig> Drop for Running<C> {
 
 impl<C: RaftTypeConfig> Running<C> {
     pub(crate) fn arriving(&self) -> Arc<Arriving> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.arriving.lock().clone()
     }
 
     pub(crate) fn standing(&self) -> Standing {
@@ -88,7 +89,7 @@ impl<C: RaftTypeConfig> Running<C> {
     /// If this replica has become a member, it shares `done` with the others from now on.
     pub(crate) fn end_arrival(&self, done: &Arc<Arriving>) {
         if self.standing() == Standing::Member {
-            *self.arriving.lock().unwrap_or_else(PoisonError::into_inner) = done.clone();
+            *self.arriving.lock() = done.clone();
         }
     }
 
@@ -154,7 +155,7 @@ impl<C: RaftTypeConfig> Running<C> {
 
     /// When this replica last asked to be admitted.
     pub(crate) fn asked_at(&self) -> Option<Timestamp> {
-        *self.asked.at()
+        *self.asked.at.lock()
     }
 
     /// The other nodes in the membership of this replica.

@@ -17,7 +17,6 @@ use super::disk::MemoryDisk;
 use super::model::{Model, T, entries, vote};
 use super::{group, start, start_demanding};
 use crate::group::Work;
-use crate::locked;
 use crate::mark::Mark;
 use crate::writer::Writer;
 
@@ -98,9 +97,7 @@ fn found(shape: &Shape, writer: &Writer<T>) -> Vec<Model> {
     shape
         .groups
         .clone()
-        .map(|id| {
-            locked(&writer.shared.groups).get(&id).map_or_else(Model::default, |group| Model::of(group))
-        })
+        .map(|id| writer.shared.groups.lock().get(&id).map_or_else(Model::default, |group| Model::of(group)))
         .collect()
 }
 

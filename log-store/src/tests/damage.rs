@@ -11,7 +11,6 @@ use super::disk::MemoryDisk;
 use super::model::{Model, T, entries, proposal, vote};
 use super::{open, start};
 use crate::group::{Group, Work};
-use crate::locked;
 use crate::mark::Mark;
 use crate::record::HEAD;
 use crate::sectors::{BLOCK, SECTOR};
@@ -40,12 +39,12 @@ pub(super) fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
 }
 
 pub(super) fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
-    locked(&writer.shared.groups).entry(7).or_insert_with(|| Group::new(7)).clone()
+    writer.shared.groups.lock().entry(7).or_insert_with(|| Group::new(7)).clone()
 }
 
 /// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns these.
 pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
-    let state = locked(&group.state).to_log_state().unwrap();
+    let state = group.state.lock().to_log_state().unwrap();
     let last = model.entries.last().map(|(log_id, _)| *log_id).or(model.purged);
     let (found, known) =
         ((state.vote.vote.term, state.purged, state.last_log_id), (model.term, model.purged, last));
@@ -62,7 +61,7 @@ pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64
             Err(_) => damaged.push(log_id.index),
         }
     }
-    let known: Vec<u64> = locked(&group.index).damaged.to_vec().into_iter().flatten().collect();
+    let known: Vec<u64> = group.index.lock().damaged.to_vec().into_iter().flatten().collect();
     assert_eq!(damaged, known, "what cannot be read must be known to be damaged");
     Ok(damaged)
 }
@@ -282,10 +281,10 @@ fn a_first_sector_that_was_never_written_does_not_bring_back_the_earlier_use_of_
         write(&mut writer);
     }
     write(&mut writer);
-    let known = locked(&the_group(&writer).state).to_log_state().unwrap();
+    let known = the_group(&writer).state.lock().to_log_state().unwrap();
     drop(writer);
     disk.change(file, |bytes| bytes[..SECTOR].copy_from_slice(&earlier));
-    let found = locked(&the_group(&start(&disk, 2).unwrap()).state).to_log_state().unwrap();
+    let found = the_group(&start(&disk, 2).unwrap()).state.lock().to_log_state().unwrap();
     assert_eq!((found.purged, found.last_log_id), (known.purged, known.last_log_id));
 }
 

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
-use crate::locked;
 use crate::sectors::BLOCK;
 
 pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
@@ -132,28 +132,28 @@ impl MemoryDisk {
     /// Another disk with the same content.
     pub(crate) fn copy(&self) -> Self {
         let copy = Self::new(0);
-        locked(&copy.0).files.clone_from(&locked(&self.0).files);
+        copy.0.lock().files.clone_from(&self.0.lock().files);
         copy
     }
 
     /// From now on, a sync does nothing.
     pub(crate) fn without_sync(self) -> Self {
-        locked(&self.0).syncs = false;
+        self.0.lock().syncs = false;
         self
     }
 
     /// Cuts the power after this number of further operations.
     pub(crate) fn power_for(&self, operations: u64) {
-        locked(&self.0).power = operations;
+        self.0.lock().power = operations;
     }
 
     pub(crate) fn is_off(&self) -> bool {
-        locked(&self.0).power == 0
+        self.0.lock().power == 0
     }
 
     /// The power comes back, and the disk holds what survived.
     pub(crate) fn restart(&self) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         for id in std::mem::take(&mut state.created) {
             if state.random.random_bool(0.5) {
                 state.files.remove(&id);
@@ -172,7 +172,7 @@ impl MemoryDisk {
 
     /// Changes the content of a file, as a defective device does.
     pub(crate) fn change(&self, id: u64, change: impl FnOnce(&mut [u8])) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let content = state.file(id).unwrap();
         change(&mut content.bytes);
         content.sync();
@@ -180,7 +180,7 @@ impl MemoryDisk {
 
     /// Changes the length of a file, as the repair of a file system may.
     pub(crate) fn set_len(&self, id: u64, len: usize) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let content = state.file(id).unwrap();
         content.bytes.resize(len, 0);
         content.sync();
@@ -193,22 +193,22 @@ impl MemoryDisk {
 
     /// Lets the next `times` of these calls fail.
     pub(crate) fn fail(&self, call: Call, times: u64, errno: Errno) {
-        locked(&self.0).failing.insert(call, (times, errno));
+        self.0.lock().failing.insert(call, (times, errno));
     }
 
     /// From now on, the disk copies on write, and has this room.
     pub(crate) fn set_room(&self, bytes: u64) {
-        locked(&self.0).room = Some(bytes);
+        self.0.lock().room = Some(bytes);
     }
 
     /// From now on, every read that touches this block of the file fails.
     pub(crate) fn spoil(&self, id: u64, block: usize) {
-        locked(&self.0).file(id).unwrap().unreadable.insert(block);
+        self.0.lock().file(id).unwrap().unreadable.insert(block);
     }
 
     /// Removes a file for good.
     pub(crate) fn lose(&self, id: u64) {
-        locked(&self.0).files.remove(&id).unwrap();
+        self.0.lock().files.remove(&id).unwrap();
     }
 
     /// The same content, as release 0.2.0 would have left it.
@@ -220,25 +220,25 @@ impl MemoryDisk {
 
     /// What the files for segments hold.
     pub(crate) fn segment_files(&self) -> BTreeMap<u64, Vec<u8>> {
-        let state = locked(&self.0);
+        let state = self.0.lock();
         let files = state.files.iter().filter(|(id, _)| !EVIDENCE.contains(id));
         files.map(|(id, content)| (*id, content.bytes.clone())).collect()
     }
 
     /// Calls `action` once, before the next read of a file.
     pub(crate) fn during_next_read(&self, action: impl FnOnce() + Send + 'static) {
-        locked(&self.0).meanwhile = Some(Box::new(action));
+        self.0.lock().meanwhile = Some(Box::new(action));
     }
 
     /// The length of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        locked(&self.0).files.values().map(|content| content.bytes.len() as u64).sum()
+        self.0.lock().files.values().map(|content| content.bytes.len() as u64).sum()
     }
 }
 
 impl Disk for MemoryDisk {
     fn list(&self) -> io::Result<Vec<u64>> {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         if state.syncs {
             state.created.clear();
             state.removed.clear();
@@ -247,7 +247,7 @@ impl Disk for MemoryDisk {
     }
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let syncs = state.syncs;
         let content = state.file(id)?;
         if syncs {
@@ -262,7 +262,7 @@ impl Disk for MemoryDisk {
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         state.step()?;
         state.fail_if_planned(Call::Create)?;
         state.created.push(id);
@@ -278,7 +278,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         state.step()?;
         let content = state.files.remove(&id).ok_or(io::ErrorKind::NotFound)?;
         state.removed.push((id, content));
@@ -286,7 +286,7 @@ impl Disk for MemoryDisk {
     }
 
     fn room_to_overwrite(&self) -> Option<u64> {
-        locked(&self.0).room
+        self.0.lock().room
     }
 
     fn name(&self, id: u64) -> String {
@@ -315,11 +315,11 @@ impl SegmentFile for MemoryFile {
     }
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        let meanwhile = locked(&self.disk).meanwhile.take();
+        let meanwhile = self.disk.lock().meanwhile.take();
         if let Some(action) = meanwhile {
             action();
         }
-        let mut state = locked(&self.disk);
+        let mut state = self.disk.lock();
         let Content { bytes: content, unreadable, .. } = state.file(self.id)?;
         let unit = self.unit.load(Relaxed);
         let (first, end) = (at as usize / BLOCK, (at as usize + bytes.len()).div_ceil(BLOCK));
@@ -340,7 +340,7 @@ impl SegmentFile for MemoryFile {
     }
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        let mut state = locked(&self.disk);
+        let mut state = self.disk.lock();
         if let Err(error) = state.fail_if_planned(Call::Write { evidence: EVIDENCE.contains(&self.id) }) {
             // The system takes the blocks for which it has room.
             state.file(self.id)?.write(at as usize, &bytes[..bytes.len() / 2 / BLOCK * BLOCK]);
@@ -353,7 +353,7 @@ impl SegmentFile for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = locked(&self.disk);
+        let mut state = self.disk.lock();
         state.step()?;
         state.fail_if_planned(Call::Sync { evidence: EVIDENCE.contains(&self.id) })?;
         if state.syncs {

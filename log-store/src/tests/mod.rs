@@ -16,7 +16,6 @@ use disk::MemoryDisk;
 use model::T;
 
 use crate::group::{Group, Work};
-use crate::locked;
 use crate::writer::Writer;
 use crate::{LogOptions, LogStore};
 
@@ -48,7 +47,7 @@ fn start_with(disk: &MemoryDisk, mut tag: u32, options: &LogOptions) -> Result<W
 }
 
 fn group(writer: &Writer<T>, id: u64) -> Arc<Group<T>> {
-    locked(&writer.shared.groups).entry(id).or_insert_with(|| Group::new(id)).clone()
+    writer.shared.groups.lock().entry(id).or_insert_with(|| Group::new(id)).clone()
 }
 
 /// One round with one write.

@@ -4,7 +4,6 @@ use openraft_adapters::engine::{LogId, Vote};
 use openraft_adapters::{Entry, EntryPayload, EntryRange};
 
 use crate::group::{Group, Work};
-use crate::locked;
 
 openraft_adapters::declare_raft_types!(
     /// Proposals of bytes.
@@ -55,7 +54,7 @@ impl Model {
 
     /// What `group` holds.
     pub(crate) fn of(group: &Group<T>) -> Self {
-        let state = locked(&group.state).to_log_state().unwrap();
+        let state = group.state.lock().to_log_state().unwrap();
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
         let entries = if first < next {

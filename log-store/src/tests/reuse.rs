@@ -10,7 +10,6 @@ use super::model::{Model, T, entries, vote};
 use super::{group, open, start, write};
 use crate::entries;
 use crate::group::Work;
-use crate::locked;
 use crate::writer::Writer;
 
 /// Appends entries of 1,000 bytes and keeps the last 20.
@@ -61,7 +60,7 @@ fn a_segment_is_not_used_again_while_a_reader_has_it() {
     let disk = MemoryDisk::new(3);
     let mut writer = start(&disk, 1).unwrap();
     append_and_purge(&mut writer, 1, 0..30);
-    let place = locked(&group(&writer, 1).index).extents.find(15).unwrap();
+    let place = group(&writer, 1).index.lock().extents.find(15).unwrap();
     append_and_purge(&mut writer, 1, 30..2_000);
     let mut bytes = Vec::new();
     assert_eq!(entries::read(1, &place, 15, 16, 1, &mut bytes).unwrap(), 16);

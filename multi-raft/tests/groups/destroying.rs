@@ -36,7 +36,7 @@ async fn a_replica_whose_group_removed_it_and_was_destroyed_while_it_was_down_is
     seven(&[first.clone(), second.clone(), third.clone()]).await;
     cluster.stop(3, third).await;
     let leader = leader(&[&first, &second], 7).await;
-    leader.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    leader.change_membership(MembershipChange::RemoveNodes(btreeset! {3})).await.unwrap();
     first.destroy(7).await.unwrap();
     let third = cluster.start(3).await;
     tokio::time::sleep(Duration::from_secs(20)).await;

@@ -42,11 +42,11 @@ async fn a_node_that_answers_and_cannot_be_dialled_gets_no_group_until_it_can() 
     let mut cluster = Cluster { spread_leaders: true, ..Cluster::default() };
     let nodes = cluster.start_three().await;
     let [replica, ..] = seven(&nodes).await;
-    cluster.undialled.lock().unwrap().insert(2);
+    cluster.undialled.lock().insert(2);
     pass(600).await;
     assert_eq!(nodes[0].spread_leaders().await, 0);
     assert_eq!(replica.metrics().borrow().current_leader, Some(1));
-    cluster.undialled.lock().unwrap().clear();
+    cluster.undialled.lock().clear();
     pass(600).await;
     assert_eq!(replica.metrics().borrow().current_leader, Some(2));
 }

@@ -16,9 +16,10 @@ mod troubles;
 mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use maplit::btreeset;
 use openraft_adapters::memory::{
     Fate, Faults, MemApp, MemDisk, MemGroups, MemRouter, MemStateMachine, MemStateReader, MessageKind,
     Transit,
@@ -30,6 +31,7 @@ use openraft_adapters::{
 };
 use openraft_engine::{BasicNode, MembershipChange, StoreId};
 use openraft_multi::{GroupError, GroupStatus, MultiParts, MultiRaft, Raft, Standing};
+use parking_lot::Mutex;
 
 declare_raft_types!(Types: D = u64, R = u64);
 
@@ -190,7 +192,7 @@ impl Cluster {
             mailboxes,
             Box::new(move |group, _| {
                 let machine = MemStateMachine::<Types, Sum>::open(snapshots(group));
-                states.lock().unwrap().insert((id, group), machine.reader());
+                states.lock().insert((id, group), machine.reader());
                 Box::new(machine)
             }),
         );
@@ -198,7 +200,7 @@ impl Cluster {
         parts.members = Arc::new(move || Some(members.iter().map(|id| (*id, address(*id))).collect()));
         parts.spread_leaders = self.spread_leaders;
         let undialled = self.undialled.clone();
-        parts.undialled = Arc::new(move || undialled.lock().unwrap().clone());
+        parts.undialled = Arc::new(move || undialled.lock().clone());
         // After a snapshot, the log still has the last membership.
         parts.config.snapshot_keep_entries = 3;
         if self.keeps_logs {
@@ -232,7 +234,7 @@ impl Cluster {
 
     /// The state of the group 7 on this node.
     fn sum(&self, id: u64) -> u64 {
-        self.states.lock().unwrap()[&(id, 7)].get().0
+        self.states.lock()[&(id, 7)].get().0
     }
 
     /// The stage in this node's record of the group 7.

@@ -74,7 +74,7 @@ async fn a_replica_that_was_removed_by_others_is_removed_with_its_data() {
     let mut cluster = Cluster::default();
     let nodes = cluster.start_three().await;
     let [first, ..] = seven(&nodes).await;
-    first.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    first.change_membership(MembershipChange::RemoveNodes(btreeset! {3})).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(nodes[2].group(7).is_none());
     assert_eq!((cluster.stage(3), cluster.has_log(3)), (Some(GroupStage::Removed), false));
@@ -89,7 +89,7 @@ async fn a_replica_that_was_replaced_while_others_were_removed_keeps_its_data() 
     for group in [7, 8] {
         let led = first.lead(group).await.unwrap();
         third.join(group, vec![address(1)]).await.unwrap();
-        led.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+        led.change_membership(MembershipChange::RemoveNodes(btreeset! {3})).await.unwrap();
     }
     // The node finds both removed, and begins with the group 7.
     while third.group(7).is_some() {

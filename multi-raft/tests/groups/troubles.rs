@@ -58,7 +58,7 @@ async fn move_away_from_node_3(cluster: &mut Cluster, nodes: [Node; 3]) -> [Node
     let moved = fourth.join(7, vec![address(1)]).await.unwrap();
     pass(5).await;
     let leading = leader(&[&first, &second, &fourth], 7).await;
-    leading.change_membership(MembershipChange::RemoveNodes(BTreeSet::from([3]))).await.unwrap();
+    leading.change_membership(MembershipChange::RemoveNodes(btreeset! {3})).await.unwrap();
     first.leave(7).await.unwrap();
     second.leave(7).await.unwrap();
     // Until then the leader calls the removed node.
