@@ -79,49 +79,48 @@
 //!
 //! # Layout
 //!
-//! - `multi`: [`MultiRaft`] and its calls. `founding`: a new group, if no other node has it. `creation`: the same from a list of nodes.
-//! - `records`: creates, starts and removes replicas, and keeps their records in step with their data.
-//! - `replica`: one running replica. `arrival`: how it becomes a member. `asker`: its requests for that. `identity`: what is stored
-//!   of it.
-//! - `restoring`: starts replicas that have lost their snapshot.
-//! - `changes`: which groups are being created, left or destroyed.
-//! - `requests`: how a node asks others about a group. `desk`: how it answers.
-//! - `ends`: destroys a group, and tells its former members. `discarding`: drops a replica without asking its group.
-//! - `idle_logs`: lets idle groups take a snapshot and purge their logs.
-//! - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
-//! - [`place`]: which nodes should have which groups.
-//! - `survey`: which groups need which upkeep.
-//! - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
-//! - `farewell`: what a node asks the members of a group with which it has lost touch.
-//! - `upkeep`: the round in which the node looks after all this, and removes replicas that were removed from their group.
+//! Each module uses only those before it.
+//!
+//! - `error`, `parts`: the errors, and [`MultiParts`]. `concurrent`: the same work for many groups.
+//! - `placement`: which nodes should have and lead which groups: [`place`], [`preferred_leader`].
+//! - `peers`: how a node asks others about a group.
+//! - `running`: one replica.
+//!   - `identity`: what is stored of it. `join_requests`, `arrival`: how it becomes a member.
+//!   - `replica`: what is known of it. `start`: how it starts. `address`: how it tells a new address. `status`: what callers see.
+//! - `table`: what the node has of each group.
+//! - `lifecycle`: what the node does on request.
+//!   - `changes`: one change of a group at a time.
+//!   - `replicas`: creates, starts and removes replicas, and keeps their records in step with their data.
+//!   - `destroying`: the end of a group. `excluded`: replicas that are no members.
+//!   - `founding`: a new group, if no other node has it. `joining`: a new replica. `creation`: both, from a list of nodes.
+//!   - `leaving`: gives up a replica with the leader's consent. `discarding`: without it.
+//! - `upkeep`: what the node does by itself.
+//!   - `round`: one pass of a task. `survey`: which groups need which upkeep.
+//!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that were not told. `destroyed`: tells the former
+//!     members of a group.
+//!   - `watch`: notices that the leaders of idle groups have failed, and that their followers are back.
+//!   - `leaders`: spreads the leaders over the nodes. `stuck_disk`: hands them over when the disk is stuck.
+//!   - `idle_logs`: lets idle groups purge their logs. `restoring`: starts replicas that have lost their snapshot. `versions`:
+//!     raises groups to the version of the cluster.
+//! - `handler`: answers the requests of other nodes.
+//! - `multi`: [`MultiRaft`], the handle.
 
-mod arrival;
-mod asker;
-mod changes;
-mod creation;
-mod desk;
-mod discarding;
-mod ends;
+mod concurrent;
 mod error;
-mod farewell;
-mod founding;
-mod identity;
-mod idle_logs;
-mod leaders;
+mod handler;
+mod lifecycle;
 mod multi;
+mod parts;
+mod peers;
 mod placement;
-mod records;
-mod replica;
-mod requests;
-mod restoring;
-mod stuck_disk;
-mod survey;
+mod running;
+mod table;
 mod upkeep;
-mod watch;
 
 pub use error::{GroupError, MultiError};
-pub use leaders::preferred_leader;
-pub use multi::{GroupReplica, GroupStatus, MultiNetwork, MultiParts, MultiRaft, REST_MS, StateMachines};
+pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};
-pub use placement::{Placement, place};
-pub use replica::Standing;
+pub use parts::{MultiNetwork, MultiParts, REST_MS, StateMachines};
+pub use placement::{Placement, place, preferred_leader};
+pub use running::arrival::Standing;
+pub use running::status::{GroupReplica, GroupStatus};

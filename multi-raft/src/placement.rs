@@ -1,9 +1,25 @@
-//! Where the replicas of many groups should be: a calculation without I/O.
+//! Where the replicas and the leaders of many groups should be: calculations without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each group, the nodes that have a replica. The first one should lead.
 pub type Placement<NID> = BTreeMap<u64, Vec<NID>>;
+
+/// The voter that should lead a group. If all groups have the same voters and consecutive numbers, each voter leads the same number
+/// of them. The result depends on the group alone, so the nodes need not agree on it.
+///
+/// ```
+/// use std::collections::BTreeSet;
+/// use openraft_multi::preferred_leader;
+///
+/// let voters = BTreeSet::from([1, 2, 3]);
+/// let leaders: Vec<u64> = (1..=6).filter_map(|group| preferred_leader(group, &voters)).collect();
+/// assert_eq!(leaders, [2, 3, 1, 2, 3, 1]);
+/// ```
+pub fn preferred_leader<NID: Copy>(group: u64, voters: &BTreeSet<NID>) -> Option<NID> {
+    let at = group.checked_rem(voters.len() as u64)?;
+    voters.iter().nth(usize::try_from(at).ok()?).copied()
+}
 
 /// Distributes the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every node, if there are
 /// fewer nodes), all nodes have about the same number of replicas, and all lead about the same number of groups. As many

@@ -7,32 +7,35 @@ use std::sync::atomic::Ordering;
 
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::ClusterVersion;
+use parking_lot::Mutex;
 
-use crate::multi::{Groups, Inner, failure};
-use crate::replica::{Running, Standing};
+use crate::lifecycle::replicas::Replicas;
+use crate::running::arrival::Standing;
+use crate::running::replica::Running;
+use crate::running::status::failure;
 
 /// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the order of the groups.
-pub(crate) struct Survey<C: RaftTypeConfig> {
+pub(super) struct Survey<C: RaftTypeConfig> {
     revision: u64,
     /// The nodes to watch.
-    pub(crate) neighbours: BTreeMap<C::NodeId, Neighbour<C::Node>>,
+    pub(super) neighbours: BTreeMap<C::NodeId, Neighbour<C::Node>>,
     /// The groups that this node leads, and their versions.
-    pub(crate) led: Vec<(u64, ClusterVersion)>,
+    pub(super) led: Vec<(u64, ClusterVersion)>,
     /// The replicas that were still asking to be admitted, or were refused.
-    pub(crate) arriving: Vec<u64>,
+    pub(super) arriving: Vec<u64>,
     /// The replicas that know that they were removed.
-    pub(crate) removed: Vec<u64>,
+    pub(super) removed: Vec<u64>,
     /// The replicas that know no leader, or whose membership excludes the leader or themselves.
-    pub(crate) leaderless: Vec<u64>,
+    pub(super) leaderless: Vec<u64>,
 }
 
 /// Another node on which idle groups of this one depend.
-pub(crate) struct Neighbour<N> {
-    pub(crate) address: N,
+pub(super) struct Neighbour<N> {
+    pub(super) address: N,
     /// The groups that it leads.
-    pub(crate) leads: Vec<u64>,
+    pub(super) leads: Vec<u64>,
     /// The groups that this node leads, and in which the neighbour does not answer.
-    pub(crate) absent: Vec<u64>,
+    pub(super) absent: Vec<u64>,
 }
 
 impl<C: RaftTypeConfig> Survey<C> {
@@ -71,51 +74,43 @@ impl<C: RaftTypeConfig> Survey<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Inner<C> {
-    pub(crate) fn revision(&self, groups: &Groups<C>) -> u64 {
-        self.sleepers.revision() + groups.starts_and_stops
+/// The last survey. Its lock is taken only under that of the table.
+pub(crate) struct SurveyCache<C: RaftTypeConfig>(Mutex<Option<Arc<Survey<C>>>>);
+
+impl<C: RaftTypeConfig> SurveyCache<C> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(None))
     }
 
-    /// The last survey, if nothing has changed since.
-    fn valid_survey(&self, groups: &Groups<C>) -> Option<Arc<Survey<C>>> {
-        groups.survey.clone().filter(|survey| survey.revision == self.revision(groups))
+    /// The last survey, if it was made at this revision.
+    fn at(&self, revision: u64) -> Option<Arc<Survey<C>>> {
+        self.0.lock().clone().filter(|survey| survey.revision == revision)
     }
 
     /// The present state of the groups.
-    pub(crate) fn survey(&self) -> Arc<Survey<C>> {
-        let mut groups = self.lock();
-        self.valid_survey(&groups).unwrap_or_else(|| {
-            // The revision is read first, so that a change during the survey leads to another one.
-            let revision = self.revision(&groups);
+    pub(super) fn current(&self, replicas: &Replicas<C>) -> Arc<Survey<C>> {
+        let groups = replicas.lock();
+        // The revision is read first, so that a change during the survey leads to another one.
+        let revision = replicas.revision(&groups);
+        self.at(revision).unwrap_or_else(|| {
             let (neighbours, led, arriving, removed, leaderless) = Default::default();
             let mut survey = Survey { revision, neighbours, led, arriving, removed, leaderless };
             for running in groups.running.values() {
-                running.end_arrival(&self.arrived);
+                running.end_arrival(&replicas.arrived);
                 survey.add(running);
             }
-            groups.survey.insert(Arc::new(survey)).clone()
+            self.0.lock().insert(Arc::new(survey)).clone()
         })
     }
 
     /// Those of the `named` groups that this node does not lead. Makes no survey, because every neighbour asks this once a second.
-    pub(crate) fn not_led(&self, mut named: Vec<u64>) -> Vec<u64> {
-        let groups = self.lock();
-        let survey = self.valid_survey(&groups);
+    pub(crate) fn not_led(&self, replicas: &Replicas<C>, mut named: Vec<u64>) -> Vec<u64> {
+        let groups = replicas.lock();
+        let survey = self.at(replicas.revision(&groups));
         named.retain(|group| match &survey {
             Some(survey) => survey.led.binary_search_by_key(group, |(led, _)| *led).is_err(),
             None => groups.running.get(group).is_none_or(|running| !running.leads()),
         });
         named
-    }
-
-    /// The replicas of these groups that still run.
-    pub(crate) fn replicas(&self, of: &[u64]) -> Vec<Arc<Running<C>>> {
-        let groups = self.lock();
-        of.iter().filter_map(|group| groups.running.get(group).cloned()).collect()
-    }
-
-    /// The replica of this group, if it runs.
-    pub(crate) fn running(&self, group: u64) -> Option<Arc<Running<C>>> {
-        self.lock().running.get(&group).cloned()
     }
 }

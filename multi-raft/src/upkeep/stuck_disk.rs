@@ -2,25 +2,32 @@
 //! at its next write, which would then wait for the whole stall timeout.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{FutureExt, join_all};
+use futures::FutureExt;
+use futures::future::join_all;
 use openraft_adapters::RaftTypeConfig;
 use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::Timestamp;
 
-use crate::multi::{AT_ONCE, Inner};
-use crate::upkeep::UpkeepRound;
+use crate::concurrent::AT_ONCE;
+use crate::lifecycle::replicas::Replicas;
+use crate::upkeep::round::UpkeepRound;
+use crate::upkeep::survey::SurveyCache;
 
-/// Starts the task, which ends with the groups. It is apart from the task of `upkeep`, because that may itself wait for the disk.
-pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
-    let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
-    inner.parts.env.spawn("group-disk", async move {
-        let mut watch = DiskWatch { write: None, since: env.now() };
-        while let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await {
+/// Starts the task, which ends with the groups. It is apart from the main task, because that may itself wait for the disk.
+pub(super) fn spawn<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    surveys: Arc<SurveyCache<C>>,
+    is_stuck: Arc<AtomicBool>,
+) {
+    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    replicas.parts.env.spawn("group-disk", async move {
+        let mut watch = DiskWatch { write: None, since: env.now(), is_stuck };
+        while let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await {
             // After a shutdown there is no next round.
-            let _ = inner.changes.until_stopped(watch.check(inner)).await;
+            let _ = replicas.changes.until_stopped(watch.check(replicas, &surveys)).await;
         }
     });
 }
@@ -29,31 +36,33 @@ pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
 struct DiskWatch {
     write: Option<u64>,
     since: Timestamp,
+    /// Whether that write has taken longer than the stall timeout.
+    is_stuck: Arc<AtomicBool>,
 }
 
 impl DiskWatch {
     /// Checks the store, and hands over all groups once if a write has taken longer than the stall timeout.
-    async fn check<C: RaftTypeConfig>(&mut self, inner: &Inner<C>) {
-        let (write, now) = (inner.parts.store.unfinished_write(), inner.parts.env.now());
+    async fn check<C: RaftTypeConfig>(&mut self, replicas: &Replicas<C>, surveys: &SurveyCache<C>) {
+        let (write, now) = (replicas.parts.store.unfinished_write(), replicas.parts.env.now());
         if write.is_none() || write != self.write {
-            *self = Self { write, since: now };
+            (self.write, self.since) = (write, now);
         }
-        let limit = inner.parts.config.stall_timeout_ms.map(Duration::from_millis);
+        let limit = replicas.parts.config.stall_timeout_ms.map(Duration::from_millis);
         let stuck = limit.is_some_and(|limit| now.since(self.since) > limit);
-        if inner.disk_is_stuck.swap(stuck, Ordering::Relaxed) || !stuck {
+        if self.is_stuck.swap(stuck, Ordering::Relaxed) || !stuck {
             return;
         }
-        let led: Vec<u64> = inner.survey().led.iter().map(|(group, _)| *group).collect();
-        let mut led = inner.replicas(&led);
+        let led: Vec<u64> = surveys.current(replicas).led.iter().map(|(group, _)| *group).collect();
+        let mut led = replicas.running_of(&led);
         led.retain(|running| others_are_a_quorum(&running.raft.metrics().borrow()));
         tracing::warn!(
             groups = led.len(),
             "the disk does not finish a write: this node hands over the groups that it leads"
         );
         for some in led.chunks(AT_ONCE) {
-            let moved = join_all(some.iter().map(|running| hand_over(inner, &running.raft).boxed())).await;
+            let moved = join_all(some.iter().map(|running| hand_over(replicas, &running.raft).boxed())).await;
             // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at least serve reads.
-            if !moved.contains(&true) || inner.parts.store.unfinished_write() != write {
+            if !moved.contains(&true) || replicas.parts.store.unfinished_write() != write {
                 break;
             }
         }
@@ -72,11 +81,11 @@ fn others_are_a_quorum<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
 }
 
 /// Returns whether another node leads now, or this replica has ended.
-async fn hand_over<C: RaftTypeConfig>(inner: &Inner<C>, raft: &Raft<C>) -> bool {
+async fn hand_over<C: RaftTypeConfig>(replicas: &Replicas<C>, raft: &Raft<C>) -> bool {
     // Only the next leader shows whether it has worked.
     let _ = raft.transfer_leader(None).await;
     let followed =
         raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|leader| leader != metrics.id));
-    let within = Duration::from_millis(inner.parts.config.election_timeout_max_ms);
-    inner.parts.env.timeout(within, followed).await.is_ok()
+    let within = Duration::from_millis(replicas.parts.config.election_timeout_max_ms);
+    replicas.parts.env.timeout(within, followed).await.is_ok()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
-use crate::multi::Inner;
+use crate::lifecycle::replicas::Replicas;
 
 /// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry since the last time.
 const CHECK_EVERY: u64 = 30;
@@ -21,7 +21,7 @@ const LONGEST_SNAPSHOT: u64 = 60;
 const ANSWER_WITHIN: Duration = Duration::from_millis(50);
 
 /// The groups with old logs, and what is done about them.
-pub(crate) struct IdleLogs<C: RaftTypeConfig> {
+pub(super) struct IdleLogs<C: RaftTypeConfig> {
     /// The last entry of each at the last check, and at how many checks before it was the same.
     seen: BTreeMap<u64, (LogIdOf<C>, u64)>,
     /// The idle ones that wait for their turn, with the bytes of their logs.
@@ -37,13 +37,13 @@ struct Building<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> IdleLogs<C> {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { seen: BTreeMap::new(), waiting: BTreeMap::new(), building: Vec::new() }
     }
 
     /// Called in each round of upkeep. It does not wait for the disk.
-    pub(crate) async fn shorten(&mut self, inner: &Inner<C>, round: u64) {
-        let config = &inner.parts.config;
+    pub(super) async fn shorten(&mut self, replicas: &Replicas<C>, round: u64) {
+        let config = &replicas.parts.config;
         // Without any of these limits, the application wants to keep its logs.
         if config
             .snapshot_every_entries
@@ -54,16 +54,16 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             return;
         }
         if round.is_multiple_of(CHECK_EVERY) {
-            self.find_idle(inner);
+            self.find_idle(replicas);
         }
-        self.purge(inner, round).await;
-        self.begin_snapshots(inner, round).await;
+        self.purge(replicas, round).await;
+        self.begin_snapshots(replicas, round).await;
     }
 
-    fn find_idle(&mut self, inner: &Inner<C>) {
+    fn find_idle(&mut self, replicas: &Replicas<C>) {
         let before = std::mem::take(&mut self.seen);
-        for (group, bytes) in inner.parts.store.old_logs() {
-            let last = inner.running(group).and_then(|running| running.raft.metrics().borrow().last_log);
+        for (group, bytes) in replicas.parts.store.old_logs() {
+            let last = replicas.running(group).and_then(|running| running.raft.metrics().borrow().last_log);
             let Some(last) = last else { continue };
             let unchanged = before.get(&group).filter(|(seen, _)| *seen == last);
             let checks = unchanged.map_or(0, |(_, checks)| checks + 1);
@@ -75,15 +75,15 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
         self.waiting.retain(|group, _| self.seen.get(group).is_some_and(|(_, checks)| *checks > 0));
     }
 
-    async fn begin_snapshots(&mut self, inner: &Inner<C>, round: u64) {
+    async fn begin_snapshots(&mut self, replicas: &Replicas<C>, round: u64) {
         while self.building.len() < AT_ONCE
             && let Some((group, log_bytes)) = self.waiting.pop_first()
         {
-            let Some(running) = inner.running(group) else { continue };
+            let Some(running) = replicas.running(group) else { continue };
             let applied = running.raft.metrics().borrow().applied;
             // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what the present one
             // covers is purged.
-            let present = inner.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
+            let present = replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
             let pays = matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes));
             let begun = pays && running.raft.trigger().snapshot().await == Ok(true);
             let covers = applied.filter(|_| begun);
@@ -91,9 +91,9 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
         }
     }
 
-    async fn purge(&mut self, inner: &Inner<C>, round: u64) {
+    async fn purge(&mut self, replicas: &Replicas<C>, round: u64) {
         for building in std::mem::take(&mut self.building) {
-            let Some(running) = inner.running(building.group) else { continue };
+            let Some(running) = replicas.running(building.group) else { continue };
             if running.raft.metrics().borrow().snapshot < building.covers && round < building.last_round {
                 self.building.push(building);
             } else if running.raft.trigger().purge().await == Ok(true) {

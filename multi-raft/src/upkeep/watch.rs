@@ -6,13 +6,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{FutureExt, join_all};
+use futures::FutureExt;
+use futures::future::join_all;
 use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig, Tuning};
 use openraft_engine::{Replica, StoreId};
 
-use crate::multi::{Inner, OWN_GROUP};
-use crate::survey::Neighbour;
-use crate::upkeep::UpkeepRound;
+use crate::lifecycle::replicas::Replicas;
+use crate::parts::OWN_GROUP;
+use crate::upkeep::lost_groups::LostGroups;
+use crate::upkeep::round::UpkeepRound;
+use crate::upkeep::survey::{Neighbour, SurveyCache};
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -27,27 +30,31 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The same pause for leaders that are woken because a follower is back, which is less work than an election.
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
-/// Starts the task, which ends with the groups. It is apart from the task of `upkeep`, whose work is slow just when a node has failed.
-pub(crate) fn spawn<C: RaftTypeConfig>(inner: &Arc<Inner<C>>) {
-    let (weak, env) = (Arc::downgrade(inner), inner.parts.env.clone());
-    inner.parts.env.spawn("group-watch", async move {
+/// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when a node has failed.
+pub(super) fn spawn<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    surveys: Arc<SurveyCache<C>>,
+    lost: Arc<LostGroups>,
+) {
+    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    replicas.parts.env.spawn("group-watch", async move {
         let mut watched = Watched(BTreeMap::new());
-        while let Some(UpkeepRound { inner, .. }) = &UpkeepRound::next(&weak, &env).await {
+        while let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await {
             // The replicas of a store that was set back take no part in elections.
-            if !inner.parts.store.is_set_back()
-                && let Ok(doubted) = inner.changes.until_stopped(watched.ask_all(inner)).await
+            if !replicas.parts.store.is_set_back()
+                && let Ok(doubted) = replicas.changes.until_stopped(watched.ask_all(replicas, &surveys)).await
             {
-                inner.lock().doubted.extend(doubted);
+                lost.doubt(doubted);
             }
         }
     });
 }
 
 /// What is known of the watched nodes.
-struct Watched<C: RaftTypeConfig>(BTreeMap<C::NodeId, Known>);
+struct Watched<C: RaftTypeConfig>(BTreeMap<C::NodeId, WatchedNode>);
 
 #[derive(Default)]
-struct Known {
+struct WatchedNode {
     /// The number of its process, once it has answered.
     process: Option<u128>,
     misses: u32,
@@ -59,16 +66,16 @@ struct Known {
 
 impl<C: RaftTypeConfig> Watched<C> {
     /// Asks all these nodes once, and tells the replicas whose leader may have failed. Returns their groups.
-    async fn ask_all(&mut self, inner: &Inner<C>) -> Vec<u64> {
-        let survey = inner.survey();
+    async fn ask_all(&mut self, replicas: &Replicas<C>, surveys: &SurveyCache<C>) -> Vec<u64> {
+        let survey = surveys.current(replicas);
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
         let asked = survey.neighbours.iter().map(|(id, neighbour)| {
-            let led = in_turn(&neighbour.leads, &mut self.0.entry(*id).or_default().next_named).to_vec();
-            let me = Replica { node_id: inner.parts.node_id, store_id: StoreId(0) };
-            let request = inner.question(OWN_GROUP, None, me, GroupQuestion::Alive { led });
+            let led = next_page(&neighbour.leads, &mut self.0.entry(*id).or_default().next_named).to_vec();
+            let me = Replica { node_id: replicas.parts.node_id, store_id: StoreId(0) };
+            let request = replicas.peers().question(OWN_GROUP, None, me, GroupQuestion::Alive { led });
             async move {
-                let answer = inner.parts.network.ask_node_about_group(*id, &neighbour.address, request);
-                (*id, neighbour, inner.parts.env.timeout(ANSWER_WITHIN, answer).await)
+                let answer = replicas.parts.network.ask_node_about_group(*id, &neighbour.address, request);
+                (*id, neighbour, replicas.parts.env.timeout(ANSWER_WITHIN, answer).await)
             }
             .boxed()
         });
@@ -79,7 +86,7 @@ impl<C: RaftTypeConfig> Watched<C> {
             match answer {
                 Ok(Ok(GroupReply::Alive { process, not_led })) => {
                     known.misses = 0;
-                    woken.extend(in_turn(absent, &mut known.next_woken));
+                    woken.extend(next_page(absent, &mut known.next_woken));
                     if known.process.replace(process).is_some_and(|before| before != process) {
                         tracing::info!(node = %id, "a node has restarted: checking the leaders of the groups that it led");
                         doubted.extend(groups);
@@ -99,27 +106,27 @@ impl<C: RaftTypeConfig> Watched<C> {
             }
         }
         for some in doubted.chunks(TOLD_AT_ONCE) {
-            for running in inner.replicas(some) {
+            for running in replicas.running_of(some) {
                 // A replica that has ended needs no leader.
                 let _ = running.raft.trigger().doubt_leader().await;
             }
             if doubted.len() > TOLD_AT_ONCE && Tuning::WatchPause.is_on() {
-                inner.parts.env.sleep(PAUSE).await;
+                replicas.parts.env.sleep(PAUSE).await;
             }
         }
         for some in woken.chunks(TOLD_AT_ONCE) {
-            for running in inner.replicas(some) {
+            for running in replicas.running_of(some) {
                 // A replica that has ended has no followers.
                 let _ = running.raft.trigger().heartbeat().await;
             }
-            inner.parts.env.sleep(WAKE_PAUSE).await;
+            replicas.parts.env.sleep(WAKE_PAUSE).await;
         }
         doubted
     }
 }
 
 /// The next [`NAMED`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if they are the last.
-fn in_turn<'a>(groups: &'a [u64], next: &mut u64) -> &'a [u64] {
+fn next_page<'a>(groups: &'a [u64], next: &mut u64) -> &'a [u64] {
     let left = &groups[groups.partition_point(|group| group < next)..];
     *next = left.get(NAMED).copied().unwrap_or(0);
     &left[..left.len().min(NAMED)]

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use crate::GroupError;
+use crate::error::GroupError;
 
 /// At most one change of each group at a time, and none after [`stop`](Changes::stop).
 #[derive(Clone, Default)]
-pub(crate) struct Changes(Arc<Inner>);
+pub(crate) struct Changes(Arc<SharedChanges>);
 
 #[derive(Default)]
-struct Inner {
+struct SharedChanges {
     state: Mutex<ChangesState>,
     /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation could not be
     /// repeated.

@@ -6,25 +6,55 @@
 //! either, it draws another one.
 
 use std::pin::pin;
+use std::sync::Arc;
 
-use futures::future::{FutureExt, join_all, select};
+use futures::FutureExt;
+use futures::future::{join_all, select};
 use openraft_adapters::{
-    GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, StorageError,
+    GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, StorageError, TaskHandle,
 };
 use openraft_core::RaftMetrics;
 use openraft_core::join::Joining;
 use openraft_engine::ClusterId;
+use tokio::sync::watch;
 
-use crate::asker::Asker;
-use crate::replica::Standing;
-use crate::requests::ANSWER_WITHIN;
+use crate::peers::ANSWER_WITHIN;
+use crate::running::join_requests::JoinRequester;
+
+/// Whether a replica is joining its group, is a member, or was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It asks to be admitted, or waits for the log.
+    Arriving,
+    /// It is a member.
+    Member,
+    /// The group has refused it permanently, for this reason. It no longer asks.
+    Excluded(String),
+}
+
+/// How far a replica is in becoming a member.
+pub(crate) struct Arriving {
+    pub(crate) standing: watch::Receiver<Standing>,
+    /// What the replica waits for.
+    pub(crate) waiting: watch::Receiver<String>,
+    /// The task that asks for admission.
+    pub(super) task: Option<TaskHandle>,
+}
+
+impl Arriving {
+    /// For replicas that are members. They share this value, because its channels take most of a kilobyte.
+    pub(crate) fn done() -> Arc<Self> {
+        let (standing, waiting) = (watch::channel(Standing::Member).1, watch::channel(String::new()).1);
+        Arc::new(Self { standing, waiting, task: None })
+    }
+}
 
 /// A replica that asks to be admitted.
-pub(crate) struct Arrival<C: RaftTypeConfig> {
-    pub(crate) joining: Joining<C>,
-    pub(crate) asker: Asker<C>,
+pub(super) struct Arrival<C: RaftTypeConfig> {
+    pub(super) joining: Joining<C>,
+    pub(super) requester: JoinRequester<C>,
     /// The address of this node.
-    pub(crate) address: C::Node,
+    pub(super) address: C::Node,
 }
 
 /// Whether this replica leads, and no change of the members is under way.
@@ -34,16 +64,16 @@ fn leads<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
 
 impl<C: RaftTypeConfig> Arrival<C> {
     /// Returns when the replica has received the membership, or is permanently refused.
-    pub(crate) async fn run(self) -> Standing {
+    pub(super) async fn run(self) -> Standing {
         let joined = async {
-            let joined = self.joining.join(&self.asker, &self.asker.env).await;
+            let joined = self.joining.join(&self.requester, &self.requester.env).await;
             joined.map(drop).map_err(|error| error.to_string())
         };
         let settled = async { self.settle_by_log().await.map_err(|error| error.to_string()) };
         match select(pin!(joined), pin!(settled)).await.factor_first().0 {
             Ok(()) => {
                 // The log comes from the leader, and the membership with it. An error is the replica's end.
-                let mut metrics = self.asker.raft.metrics();
+                let mut metrics = self.requester.raft.metrics();
                 let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
                 Standing::Member
             }
@@ -53,13 +83,13 @@ impl<C: RaftTypeConfig> Arrival<C> {
 
     /// Records the id of the group without an answer to the requests.
     async fn settle_by_log(&self) -> Result<(), StorageError> {
-        let (me, named) = (self.asker.identity.replica(), || self.asker.identity.group_id());
+        let (me, named) = (self.requester.identity.replica(), || self.requester.identity.group_id());
         let is_admitted = |metrics: &RaftMetrics<C>| {
             metrics.membership.membership.knows(&me) && metrics.membership.log_id <= metrics.committed
         };
         let can_settle =
             |metrics: &RaftMetrics<C>| leads(metrics) || named().is_some() && is_admitted(metrics);
-        let mut metrics = self.asker.raft.metrics();
+        let mut metrics = self.requester.raft.metrics();
         loop {
             let Ok(others) = metrics.wait_for(can_settle).await.map(|metrics| {
                 let nodes = metrics.membership.membership.nodes().iter();
@@ -70,7 +100,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 return std::future::pending().await;
             };
             if let Some(named) = named() {
-                return self.asker.identity.record_cluster(named).await;
+                return self.requester.identity.record_cluster(named).await;
             }
             let answers = join_all(others.iter().map(|(id, other)| self.ask(*id, other).boxed())).await;
             let known = answers.iter().find_map(|answer| match answer {
@@ -78,26 +108,26 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 _ => None,
             });
             if let Some(known) = known {
-                return self.asker.identity.record_cluster(known).await;
+                return self.requester.identity.record_cluster(known).await;
             }
             let unknown = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
             if unknown && leads(&metrics.borrow()) {
-                return self.asker.identity.record_cluster(ClusterId(self.asker.store.draw()?)).await;
+                return self.requester.identity.record_cluster(ClusterId(self.requester.store.draw()?)).await;
             }
-            self.asker.env.sleep(ANSWER_WITHIN).await;
+            self.requester.env.sleep(ANSWER_WITHIN).await;
         }
     }
 
     async fn ask(&self, id: C::NodeId, member: &C::Node) -> Option<GroupReply<C::Node>> {
-        let identity = self.asker.identity.identity();
+        let identity = self.requester.identity.identity();
         let request = GroupRequest {
-            group: self.asker.group,
+            group: self.requester.group,
             group_id: None,
             from: identity.replica,
             cluster_name: identity.cluster_name,
             question: GroupQuestion::Join { node: self.address.clone(), promote: false },
         };
-        let answer = self.asker.network.ask_node_about_group(id, member, request);
-        self.asker.env.timeout(ANSWER_WITHIN, answer).await.ok()?.ok()
+        let answer = self.requester.network.ask_node_about_group(id, member, request);
+        self.requester.env.timeout(ANSWER_WITHIN, answer).await.ok()?.ok()
     }
 }

@@ -1,23 +1,149 @@
-//! Creates, starts, stops and removes replicas, and keeps their records in step with their data.
+//! `Replicas`: creates, starts, stops and removes replicas, and keeps their records in step with their data.
 //!
 //! A record is written before the data that it describes, and says that the data must go before that is removed. So after a crash
 //! the record tells a start what to do. Data without a record means that the store has lost the record: it is never touched.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError};
+use openraft_core::{Raft, Sleepers, StartError};
 use openraft_engine::{ClusterId, StoreId};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
 
-use crate::GroupError;
-use crate::farewell::Farewell;
-use crate::multi::{Inner, OWN_GROUP, for_each};
-use crate::replica::{Running, Start};
+use crate::concurrent::for_each;
+use crate::error::GroupError;
+use crate::lifecycle::changes::Changes;
+use crate::parts::{MultiParts, OWN_GROUP};
+use crate::peers::Peers;
+use crate::running::arrival::Arriving;
+use crate::running::identity::GroupIdentity;
+use crate::running::replica::{LeftReplica, Running};
+use crate::running::start::{Start, core_parts, finish_start};
+use crate::table::GroupTable;
 
 const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
                          nodes have the group, give this one a new store with `raftctl member replace`";
 
-impl<C: RaftTypeConfig> Inner<C> {
+/// How often a caller checks whether its replica, which lacked its snapshot, has started.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The replicas of this node. Handles keep this alive; tasks hold it only while they work.
+pub(crate) struct Replicas<C: RaftTypeConfig> {
+    pub(crate) parts: MultiParts<C>,
+    pub(crate) changes: Changes,
+    /// The groups that have nothing to do.
+    sleepers: Sleepers,
+    /// Shared by all replicas that are members.
+    pub(crate) arrived: Arc<Arriving>,
+    /// This lock is taken before any lock of a replica, and before that of `changes`.
+    groups: Mutex<GroupTable<C>>,
+}
+
+impl<C: RaftTypeConfig> Drop for Replicas<C> {
+    fn drop(&mut self) {
+        // The network's server has a handle of each replica.
+        for group in self.groups.get_mut().running.keys() {
+            self.parts.mailboxes.close(*group);
+        }
+    }
+}
+
+impl<C: RaftTypeConfig> Replicas<C> {
+    pub(crate) fn new(parts: MultiParts<C>) -> Self {
+        let sleepers =
+            Sleepers::with_limits(parts.env.clone(), parts.campaigns_at_once, parts.heartbeats_per_second);
+        let groups = Mutex::new(GroupTable::new());
+        Self { parts, changes: Changes::default(), sleepers, arrived: Arriving::done(), groups }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, GroupTable<C>> {
+        self.groups.lock()
+    }
+
+    pub(crate) fn peers(&self) -> Peers<'_, C> {
+        Peers { parts: &self.parts }
+    }
+
+    /// See [`MultiRaft::revision`](crate::MultiRaft::revision).
+    pub(crate) fn revision(&self, groups: &GroupTable<C>) -> u64 {
+        self.sleepers.revision() + groups.starts_and_stops
+    }
+
+    /// The replica of this group, if it runs.
+    pub(crate) fn running(&self, group: u64) -> Option<Arc<Running<C>>> {
+        self.lock().running.get(&group).cloned()
+    }
+
+    /// The replicas of these groups that still run.
+    pub(crate) fn running_of(&self, numbers: &[u64]) -> Vec<Arc<Running<C>>> {
+        let groups = self.lock();
+        numbers.iter().filter_map(|group| groups.running.get(group).cloned()).collect()
+    }
+
+    /// Fails if this number can have no running replica here.
+    pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
+        self.lock().may_have(group)
+    }
+
+    /// Fails if no replica may be created or removed on this node.
+    fn may_change(&self, group: u64) -> Result<(), GroupError> {
+        if self.parts.store.is_set_back() { Err(GroupError::SetBack { group }) } else { Ok(()) }
+    }
+
+    /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is being removed.
+    pub(crate) async fn wait_until_restored(&self, group: u64) -> Result<(), GroupError> {
+        let is_undecided = || {
+            let is_changed = self.changes.include(group);
+            let groups = self.lock();
+            groups.restoring.contains_key(&group) || (is_changed && groups.failed.contains_key(&group))
+        };
+        while is_undecided() {
+            self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
+        }
+        Ok(())
+    }
+
+    /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other call changes the
+    /// group meanwhile.
+    pub(crate) async fn carry_out<T: Send + 'static>(
+        self: &Arc<Self>,
+        group: u64,
+        work: impl Future<Output = Result<T, GroupError>> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        self.may_change(group)?;
+        let change = self.changes.begin(group)?;
+        let (tell, told) = oneshot::channel();
+        self.parts.env.spawn("group-change", async move {
+            let result = work.await;
+            drop(change);
+            // The caller may have given up.
+            let _ = tell.send(result);
+        });
+        told.await.unwrap_or(Err(GroupError::Stopped))
+    }
+
+    /// Like [`carry_out`](Self::carry_out), for a change of a replica that the caller has found before. Changes nothing if that one
+    /// was removed since: another replica of the group may be in its place.
+    pub(crate) async fn change<T: Send + 'static>(
+        self: &Arc<Self>,
+        group: u64,
+        replica: Weak<Running<C>>,
+        work: impl Future<Output = Result<T, GroupError>> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let owned = self.clone();
+        let work = async move {
+            let present = owned.lock().running.get(&group).map(Arc::downgrade);
+            match present {
+                Some(present) if present.ptr_eq(&replica) => work.await,
+                _ => Err(GroupError::NoReplica { group }),
+            }
+        };
+        self.carry_out(group, work).await
+    }
+
     /// Starts a replica of a group that exists, and remembers it, or the reason why it did not start.
     pub(crate) async fn run(
         &self,
@@ -38,13 +164,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         }
         let started = self.start_replica(group, record, start).await;
         match &started {
-            Ok(running) => {
-                let mut groups = self.lock();
-                groups.failed.remove(&group);
-                groups.restoring.remove(&group);
-                groups.running.insert(group, running.clone());
-                groups.starts_and_stops += 1;
-            }
+            Ok(running) => self.lock().note_started(running.clone()),
             Err(error) => {
                 self.parts.mailboxes.close(group);
                 match error {
@@ -54,6 +174,29 @@ impl<C: RaftTypeConfig> Inner<C> {
             }
         }
         started
+    }
+
+    /// Starts the replica that `record` describes, and notes whether it waits for a snapshot.
+    async fn start_replica(
+        &self,
+        group: u64,
+        record: GroupRecord<C::Node>,
+        start: Start,
+    ) -> Result<Arc<Running<C>>, GroupError> {
+        let parts = &self.parts;
+        let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
+        let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
+        let core_parts = core_parts(parts, group, identity.replica())?;
+        let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
+        match &started {
+            Ok(_) => {}
+            Err(StartError::NoSnapshotYet { .. }) => {
+                drop(self.lock().restoring.insert(group, identity.record()))
+            }
+            Err(_) => drop(self.lock().restoring.remove(&group)),
+        }
+        let raft = started.map_err(|error| GroupError::failed(group, error))?;
+        finish_start(parts, group, raft, identity, start, &self.arrived).await
     }
 
     /// Creates a replica with an empty log. With the stage `Led`, it is the first member of a new group.
@@ -92,14 +235,12 @@ impl<C: RaftTypeConfig> Inner<C> {
 
     /// Stops a replica. When this returns, it acknowledges nothing more.
     pub(crate) async fn stop(&self, running: &Running<C>) {
-        running.ask_no_more();
+        running.stop_joining();
         if let Err(fatal) = running.raft.shutdown().await {
             tracing::debug!(group = running.group, %fatal, "the replica had stopped already");
         }
         self.parts.mailboxes.close(running.group);
-        let mut groups = self.lock();
-        groups.running.remove(&running.group);
-        groups.starts_and_stops += 1;
+        self.lock().note_stopped(running.group);
     }
 
     /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`, starts it again and
@@ -126,7 +267,7 @@ impl<C: RaftTypeConfig> Inner<C> {
         self.stop(running).await;
         let mut record = running.identity.record();
         if stage == GroupStage::Removed {
-            self.lock().left.extend(Farewell::of(running));
+            self.lock().left.extend(LeftReplica::of(running));
         } else {
             record.group_id = running.group_id();
         }
@@ -156,20 +297,9 @@ impl<C: RaftTypeConfig> Inner<C> {
         cleared.map_err(|error| self.note_failure(group, error))
     }
 
-    /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must stay for this: a
-    /// replica that was never admitted leaves no trace.
+    /// See [`GroupTable::remember`].
     fn remember(&self, group: u64, record: GroupRecord<C::Node>) -> bool {
-        let mut groups = self.lock();
-        groups.failed.remove(&group);
-        match (&record.stage, record.group_id) {
-            (GroupStage::Destroyed { .. }, _) => {
-                groups.former.remove(&group);
-                groups.destroyed.insert(group, record);
-            }
-            (_, Some(group_id)) => drop(groups.former.insert(group, group_id)),
-            (_, None) => return false,
-        }
-        true
+        self.lock().remember(group, record)
     }
 
     /// Lists the replica as failed.
@@ -225,9 +355,9 @@ impl<C: RaftTypeConfig> Inner<C> {
     pub(crate) async fn clear_leftovers(self: &Arc<Self>) {
         let groups: Vec<u64> = self.lock().leftovers.keys().copied().collect();
         for_each(groups, |group| async move {
-            let inner = self.clone();
+            let owned = self.clone();
             // A failure stays in the list of groups. If the group is busy, the next round does this.
-            let _ = self.carry_out(group, async move { inner.clear_leftover(group).await }).await;
+            let _ = self.carry_out(group, async move { owned.clear_leftover(group).await }).await;
         })
         .await;
     }

@@ -1,4 +1,4 @@
-//! `Asker`: carries the requests of a replica that wants to be admitted, and judges the answers.
+//! `JoinRequester`: sends the requests of a replica that wants to be admitted, and judges the answers.
 //!
 //! The nodes that it asks may have different groups with the same number. If two of these admitted the replica, both would count on
 //! it. So it first asks for the id of the group, records it, and names it in every request, also after a restart. Only members of
@@ -8,22 +8,23 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use futures::future::{FutureExt, join_all};
+use futures::FutureExt;
+use futures::future::join_all;
 use openraft_adapters::{
     Env, GroupQuestion, GroupReply, GroupRequest, GroupStore, JoinNetwork, JoinReply, JoinRequest,
     NetworkError, RaftTypeConfig,
 };
 use openraft_core::Raft;
-use openraft_engine::{ClusterId, Timestamp};
+use openraft_engine::{ClusterId, Node, Timestamp};
 use parking_lot::Mutex;
 
-use crate::GroupError;
-use crate::identity::GroupIdentity;
-use crate::multi::MultiNetwork;
-use crate::requests::{ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, has_replica, inquiry};
+use crate::error::GroupError;
+use crate::parts::{MultiNetwork, MultiParts};
+use crate::peers::{ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, has_replica, inquiry};
+use crate::running::identity::GroupIdentity;
 
 /// Asks members to admit this node to a group.
-pub(crate) struct Asker<C: RaftTypeConfig> {
+pub(crate) struct JoinRequester<C: RaftTypeConfig> {
     pub(crate) group: u64,
     /// The nodes that are asked in turn.
     pub(crate) members: Vec<C::Node>,
@@ -32,31 +33,31 @@ pub(crate) struct Asker<C: RaftTypeConfig> {
     pub(crate) store: Arc<dyn GroupStore<C>>,
     pub(crate) network: Arc<dyn MultiNetwork<C>>,
     pub(crate) env: Env,
-    pub(crate) asked: Arc<Asked>,
+    pub(crate) asked: Arc<JoinAttempts>,
 }
 
 /// What is known of a replica's requests to be admitted, since it was started.
 #[derive(Default)]
-pub(crate) struct Asked {
+pub(crate) struct JoinAttempts {
     /// The group, if a node has answered that it was destroyed.
     pub(crate) ended: OnceLock<ClusterId>,
     /// When the last one was sent.
     pub(crate) at: Mutex<Option<Timestamp>>,
 }
 
-fn not_now<N: openraft_engine::Node>(reason: impl ToString) -> JoinReply<N> {
+fn retry_later<N: Node>(reason: impl ToString) -> JoinReply<N> {
     JoinReply::NotNow { reason: reason.to_string() }
 }
 
 #[async_trait]
-impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
+impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
     async fn join(
         &self,
         member: &C::Node,
         request: JoinRequest<C::NodeId, C::Node>,
     ) -> Result<JoinReply<C::Node>, NetworkError> {
         if self.store.is_set_back() {
-            return Ok(not_now(GroupError::SetBack { group: self.group }));
+            return Ok(retry_later(GroupError::SetBack { group: self.group }));
         }
         let JoinRequest { from, node, cluster_name, cluster_id, promote } = request;
         let group_id = cluster_id.or(self.identity.group_id());
@@ -68,9 +69,9 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
             match self.network.ask_about_group(member, which).await? {
                 GroupReply::Done { group_id } => match self.identity.record_asking(group_id).await {
                     Ok(()) => request.group_id = Some(group_id),
-                    Err(error) => return Ok(not_now(error)),
+                    Err(error) => return Ok(retry_later(error)),
                 },
-                GroupReply::Failed => return Ok(not_now("its replica does not run")),
+                GroupReply::Failed => return Ok(retry_later("its replica does not run")),
                 reply if has_replica(&reply) => {}
                 reply => return Ok(self.judge(member, &request, reply).await),
             }
@@ -81,7 +82,27 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for Asker<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Asker<C> {
+impl<C: RaftTypeConfig> JoinRequester<C> {
+    pub(crate) fn new(
+        parts: &MultiParts<C>,
+        group: u64,
+        members: Vec<C::Node>,
+        raft: &Raft<C>,
+        identity: &Arc<GroupIdentity<C>>,
+        asked: &Arc<JoinAttempts>,
+    ) -> Self {
+        Self {
+            group,
+            members,
+            raft: raft.clone(),
+            identity: identity.clone(),
+            store: parts.store.clone(),
+            network: parts.network.clone(),
+            env: parts.env.clone(),
+            asked: asked.clone(),
+        }
+    }
+
     /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the replica.
     async fn judge(
         &self,
@@ -95,21 +116,21 @@ impl<C: RaftTypeConfig> Asker<C> {
         match reply {
             GroupReply::Done { group_id } => JoinReply::Admitted { cluster_id: group_id },
             GroupReply::AskLeader { node } => JoinReply::AskLeader { node },
-            GroupReply::NotNow { reason } | GroupReply::NoReplica { reason } => not_now(reason),
-            GroupReply::Joining => not_now(STILL_JOINING),
-            GroupReply::Creating => not_now(STILL_CREATING),
+            GroupReply::NotNow { reason } | GroupReply::NoReplica { reason } => retry_later(reason),
+            GroupReply::Joining => retry_later(STILL_JOINING),
+            GroupReply::Creating => retry_later(STILL_CREATING),
             GroupReply::Refused { reason } => {
                 let is_twin = |id| mine.is_some_and(|mine| mine != id);
                 let found = if mine.is_some() { self.inquire(member, request).await } else { None };
                 let has_twin = matches!(found, Some(GroupReply::Done { group_id }) if is_twin(group_id));
                 match has_twin && self.may_live(request, is_twin).await {
-                    true => not_now(reason),
+                    true => retry_later(reason),
                     false => JoinReply::Refused { reason },
                 }
             }
             GroupReply::Ended { group_id } => {
                 if mine != Some(group_id) && self.may_live(request, |id| id == group_id).await {
-                    return not_now(
+                    return retry_later(
                         "its group with this number was destroyed, but other nodes may have another",
                     );
                 }
@@ -120,11 +141,11 @@ impl<C: RaftTypeConfig> Asker<C> {
             GroupReply::Destroyed => {
                 match mine.is_some() || self.raft.is_initialized() || self.may_live(request, |_| false).await
                 {
-                    true => not_now(ENDED_WITHOUT_ID),
+                    true => retry_later(ENDED_WITHOUT_ID),
                     false => destroyed(),
                 }
             }
-            other => not_now(format!("its answer is from a later release: {other:?}")),
+            other => retry_later(format!("its answer is from a later release: {other:?}")),
         }
     }
 

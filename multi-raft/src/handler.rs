@@ -1,0 +1,186 @@
+//! `GroupRequestHandler`: answers the requests of other nodes about this node's groups.
+//!
+//! Two groups may have the same number. So an answer speaks only of the group whose id the question names. And "you are no member"
+//! makes the other node delete its data, so only a leader says it, after a quorum has confirmed that it leads.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use openraft_adapters::{
+    GroupQuestion, GroupReply, GroupRequest, GroupServer, JoinReply, JoinRequest, JoinServer, RaftTypeConfig,
+};
+use openraft_engine::ClusterId;
+
+use crate::error::GroupError;
+use crate::lifecycle::destroying::{destroy_led, note_destroyed};
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::{is_inquiry, not_now, redirect, refused};
+use crate::running::replica::Running;
+use crate::upkeep::survey::SurveyCache;
+
+/// Answers the requests of other nodes. It does not keep the groups running.
+pub(crate) struct GroupRequestHandler<C: RaftTypeConfig> {
+    pub(crate) replicas: Weak<Replicas<C>>,
+    pub(crate) surveys: Arc<SurveyCache<C>>,
+    /// A random number, by which other nodes notice that this process has started again.
+    pub(crate) process: u128,
+    /// Whether a write of the store has taken longer than the stall timeout, and is still not finished.
+    pub(crate) disk_is_stuck: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> GroupServer<C> for GroupRequestHandler<C> {
+    async fn answer(&self, request: GroupRequest<C::NodeId, C::Node>) -> GroupReply<C::Node> {
+        match self.replicas.upgrade() {
+            Some(replicas) => self.handle(&replicas, request).await,
+            None => not_now(GroupError::Stopped),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig> GroupRequestHandler<C> {
+    async fn handle(
+        &self,
+        replicas: &Arc<Replicas<C>>,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> GroupReply<C::Node> {
+        let (group, me) = (request.group, replicas.parts.node_id);
+        if request.cluster_name != replicas.parts.cluster_name {
+            return refused(format!(
+                "this node belongs to the cluster {:?}, and you to {:?}",
+                replicas.parts.cluster_name, request.cluster_name
+            ));
+        }
+        if replicas.parts.store.is_set_back() {
+            return not_now(format!("the store of node {me} was set back, so it does not know its groups"));
+        }
+        if let GroupQuestion::Alive { led } = request.question {
+            // A node that names no group asks whether it should wake its leaders. Their messages would only pile up here.
+            if led.is_empty() && self.disk_is_stuck.load(Ordering::Relaxed) {
+                return not_now(format!("the disk of node {me} is stuck"));
+            }
+            return GroupReply::Alive { process: self.process, not_led: self.surveys.not_led(replicas, led) };
+        }
+        if request.from.node_id == me {
+            return refused(format!("this is node {me} itself: give the address of another member"));
+        }
+        if request.question == GroupQuestion::Destroyed {
+            // Without an id it says nothing. The node that tells need not repeat that.
+            let Some(group_id) = request.group_id else {
+                return GroupReply::Done { group_id: ClusterId::default() };
+            };
+            let noted = note_destroyed(replicas, group, group_id, Some(request.from)).await;
+            return noted.map_or_else(not_now, |()| GroupReply::Done { group_id });
+        }
+        let running = match Self::asked_about(replicas, &request) {
+            Ok(running) => running,
+            Err(reply) => return reply,
+        };
+        let Some(group_id) = running.identity.record().group_id else {
+            return answer_while_joining(&running, &request);
+        };
+        if let Some(theirs) = request.group_id.filter(|theirs| *theirs != group_id) {
+            return refused(format!(
+                "there are two groups {group}: yours is {theirs}, and that of node {me} is {group_id}. Destroy the one that \
+                 was created by mistake, and let its nodes join the other"
+            ));
+        }
+        if is_inquiry(&request) {
+            return GroupReply::Done { group_id };
+        }
+        Self::answer_as_member(replicas, running, group_id, request).await
+    }
+
+    /// The running replica of the group with the number in `request`, or the answer if there is none.
+    fn asked_about(
+        replicas: &Replicas<C>,
+        request: &GroupRequest<C::NodeId, C::Node>,
+    ) -> Result<Arc<Running<C>>, GroupReply<C::Node>> {
+        let (group, me, groups) = (request.group, replicas.parts.node_id, replicas.lock());
+        if let Some(running) = groups.running.get(&group) {
+            return Ok(running.clone());
+        }
+        let ended = groups.destroyed.get(&group).map(|record| record.group_id);
+        let failed = groups.failed.contains_key(&group);
+        Err(match ended.filter(|ended| request.group_id.is_none() || request.group_id == *ended) {
+            Some(Some(group_id)) => GroupReply::Ended { group_id },
+            Some(None) => GroupReply::Destroyed,
+            None if groups.founding.contains(&group) => GroupReply::Creating,
+            None if failed && is_inquiry(request) => GroupReply::Failed,
+            None if failed || replicas.changes.include(group) => {
+                not_now(format!("the replica of node {me} does not run"))
+            }
+            None => {
+                GroupReply::NoReplica { reason: format!("node {me} has no replica of the group {group}") }
+            }
+        })
+    }
+
+    async fn answer_as_member(
+        replicas: &Arc<Replicas<C>>,
+        running: Arc<Running<C>>,
+        group_id: ClusterId,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> GroupReply<C::Node> {
+        let GroupRequest { group, group_id: named, from, cluster_name, question } = request;
+        let done = GroupReply::Done { group_id };
+        match question {
+            GroupQuestion::Join { node, promote } => {
+                let request = JoinRequest { from, node, cluster_name, cluster_id: Some(group_id), promote };
+                match running.admission.join(request).await {
+                    JoinReply::Admitted { cluster_id } => GroupReply::Done { group_id: cluster_id },
+                    JoinReply::AskLeader { node } => GroupReply::AskLeader { node },
+                    JoinReply::NotNow { reason } => GroupReply::NotNow { reason },
+                    JoinReply::Refused { reason } => refused(reason),
+                }
+            }
+            GroupQuestion::Leave | GroupQuestion::StillMember | GroupQuestion::Destroy
+                if !running.leads() =>
+            {
+                name_leader(&running)
+            }
+            // The node may have another replica by now. That one stays.
+            GroupQuestion::Leave => {
+                running.remove_members(|member| member == from).await.err().unwrap_or(done)
+            }
+            GroupQuestion::StillMember => match running.confirmed_membership().await {
+                Ok(stored) if stored.membership.knows(&from) => done,
+                Ok(_) => GroupReply::NoMember,
+                Err(reply) => reply,
+            },
+            GroupQuestion::Destroy if named.is_none() && !running.knows(&from) => {
+                not_now("only a member may destroy the group, and this replica is still joining it")
+            }
+            GroupQuestion::Destroy => {
+                let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
+                let work = async move { destroy_led(&owned, &running).await };
+                replicas.change(group, replica, work).await.map_or_else(not_now, |()| done)
+            }
+            other => refused(format!("this release does not know the request {other:?}")),
+        }
+    }
+}
+
+/// The answer of a replica that has not recorded the id of its group yet.
+fn answer_while_joining<C: RaftTypeConfig>(
+    running: &Running<C>,
+    request: &GroupRequest<C::NodeId, C::Node>,
+) -> GroupReply<C::Node> {
+    match running.group_id() {
+        // Its log shows that the group exists.
+        group_id if is_inquiry(request) && running.raft.is_initialized() => {
+            group_id.map_or(GroupReply::NoMember, |group_id| GroupReply::Done { group_id })
+        }
+        // It will record this id. After `Joining`, a leader that lacks the id would draw another one.
+        Some(_) => not_now("it has not been told yet that it is a member itself"),
+        None => GroupReply::Joining,
+    }
+}
+
+fn name_leader<C: RaftTypeConfig>(running: &Running<C>) -> GroupReply<C::Node> {
+    let metrics = running.raft.metrics();
+    let metrics = metrics.borrow();
+    let nodes = metrics.membership.membership.nodes();
+    redirect(metrics.current_leader.and_then(|leader| Some(nodes.get(&leader)?.node.clone())))
+}

@@ -1,0 +1,80 @@
+//! Creates a group from a list of nodes that all make the same call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_adapters::{GroupReply, RaftTypeConfig};
+use openraft_core::Raft;
+
+use crate::error::GroupError;
+use crate::lifecycle::founding::Founder;
+use crate::lifecycle::joining::{JoinAs, join};
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::{ANSWER_WITHIN, Addressee, has_replica};
+use crate::placement::preferred_leader;
+
+/// The pause before all nodes are asked again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// See [`MultiRaft::create`](crate::MultiRaft::create).
+pub(crate) async fn create<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    founder: &Arc<Founder<C>>,
+    group: u64,
+    mut voters: BTreeMap<C::NodeId, C::Node>,
+) -> Result<Raft<C>, GroupError> {
+    replicas.wait_until_restored(group).await?;
+    replicas.may_have(group)?;
+    if let Some(running) = replicas.running(group) {
+        return Ok(running.raft.clone());
+    }
+    let (me, count) = (replicas.parts.node_id, voters.len());
+    let is_first = preferred_leader(group, &voters.keys().copied().collect()) == Some(me);
+    if voters.remove(&me).is_none() {
+        let reason = format!("node {me} is not in the list: add it, or let it join the group");
+        return Err(GroupError::Refused { group, reason });
+    }
+    let others: Vec<_> = voters.iter().map(|(id, node)| (Some(*id), node.clone())).collect();
+    let raft = loop {
+        match replicas.changes.until_stopped(exists(replicas, group, &others)).await?? {
+            Some(true) => break join(replicas, group, voters.into_values().collect(), JoinAs::Voter).await?,
+            Some(false) if is_first => break founder.lead(replicas, group).await?,
+            _ => replicas.parts.env.sleep(PAUSE).await,
+        }
+    };
+    let complete = raft.wait_for_event(
+        |metrics| matches!(metrics.membership.membership.voters(), [voters] if voters.len() >= count),
+    );
+    complete.await.map_err(|fatal| GroupError::failed(group, fatal))?;
+    Ok(raft)
+}
+
+/// Whether one of these nodes has the group. `None` if that is not certain.
+async fn exists<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    nodes: &[Addressee<C>],
+) -> Result<Option<bool>, GroupError> {
+    let asked: Vec<_> =
+        nodes.iter().map(|node| replicas.peers().inquire(node, group, ANSWER_WITHIN).boxed()).collect();
+    let answers = join_all(asked).await;
+    // Another node may have destroyed a twin.
+    if answers.iter().flatten().any(has_replica) {
+        return Ok(Some(true));
+    }
+    let mut exists = Some(false);
+    for answer in answers {
+        match answer {
+            Some(GroupReply::NoReplica { .. }) => {}
+            Some(GroupReply::Ended { .. } | GroupReply::Destroyed) => {
+                return Err(GroupError::Destroyed { group });
+            }
+            Some(GroupReply::Refused { reason }) => return Err(GroupError::Refused { group, reason }),
+            _ => exists = None,
+        }
+    }
+    Ok(exists)
+}

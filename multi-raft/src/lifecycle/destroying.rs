@@ -1,0 +1,79 @@
+//! The end of a group: its leader destroys it, and the former members note this.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig, ReplicaOf};
+use openraft_engine::{ClusterId, StoreId};
+
+use crate::error::GroupError;
+use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
+
+/// Ends a group that this node leads.
+pub(crate) async fn destroy_led<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    running: &Running<C>,
+) -> Result<(), GroupError> {
+    let (group, me) = (running.group, running.raft.replica());
+    // With this node as the only member, nobody can continue the group.
+    let removed = match running.remove_members(|member| member != me).await {
+        Ok(removed) => removed,
+        Err(GroupReply::Refused { reason } | GroupReply::NotNow { reason }) => {
+            return Err(GroupError::Timeout { group, reason });
+        }
+        Err(_) => return Err(GroupError::Timeout { group, reason: "the leader is changing".to_owned() }),
+    };
+    replicas.stop(running).await;
+    // Somebody may have joined meanwhile.
+    let untold: BTreeSet<C::Node> =
+        removed.into_iter().chain(running.other_members().into_iter().map(|(_, node)| node)).collect();
+    tracing::info!(group, "the group was destroyed");
+    let stage = GroupStage::Destroyed { untold: untold.into_iter().collect() };
+    replicas.clear(group, GroupRecord { stage, ..running.identity.record() }).await
+}
+
+/// Notes that the group with the id `ended` has ended, and removes this node's replica of it. Changes nothing unless this node
+/// has or had a replica of that very group. `last_leader` is the replica that has destroyed it, if that one tells.
+pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    group: u64,
+    ended: ClusterId,
+    last_leader: Option<ReplicaOf<C>>,
+) -> Result<(), GroupError> {
+    if replicas.lock().destroyed.contains_key(&group) {
+        return Ok(());
+    }
+    let owned = replicas.clone();
+    let work = async move {
+        let running = owned.running(group);
+        let (former, has_failed) = {
+            let groups = owned.lock();
+            (groups.former.get(&group).copied(), groups.failed.contains_key(&group))
+        };
+        let own = match &running {
+            // If it lacks the id, its log may show that it is of that group.
+            Some(running) => running.group_id().or(last_leader.filter(|it| running.knows(it)).map(|_| ended)),
+            None if has_failed => {
+                let records =
+                    owned.parts.store.records().map_err(|error| GroupError::failed(group, error))?;
+                records.get(&group).and_then(GroupRecord::named_group)
+            }
+            None if former.is_some() => former,
+            None => return Ok(()),
+        };
+        let Some(own) = own else {
+            let reason = "this node does not know which group with this number it has".to_owned();
+            return Err(GroupError::Timeout { group, reason });
+        };
+        if own != ended {
+            return Ok(());
+        }
+        if let Some(running) = running {
+            owned.stop(&running).await;
+        }
+        let stage = GroupStage::Destroyed { untold: Vec::new() };
+        owned.clear(group, GroupRecord { store_id: StoreId(0), group_id: Some(ended), stage }).await
+    };
+    replicas.carry_out(group, work).await
+}

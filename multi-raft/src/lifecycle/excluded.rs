@@ -1,0 +1,62 @@
+//! Removes a replica that its group has refused, or does not count as a member any more.
+
+use std::sync::Arc;
+
+use openraft_adapters::{GroupQuestion, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
+
+use crate::error::GroupError;
+use crate::lifecycle::destroying::note_destroyed;
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::Addressee;
+use crate::running::replica::Running;
+
+/// Asks `members` whether this replica is still one, and removes it if not.
+pub(crate) async fn check_member<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    running: &Arc<Running<C>>,
+    members: Vec<Addressee<C>>,
+) {
+    let (group, group_id) = (running.group, running.identity.record().group_id);
+    let admitted = running.admitted();
+    let request =
+        replicas.peers().question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);
+    match replicas.peers().ask_members(members, request).await {
+        // After an error it still has no leader, and asks again.
+        Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
+        Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
+        _ => {}
+    }
+}
+
+/// Removes a replica that was refused before any member had admitted it. So the caller may try something else.
+pub(crate) async fn forget_if_never_admitted<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    running: &Arc<Running<C>>,
+) {
+    let Some(stage) = running.refused() else { return };
+    tracing::info!(
+        group = running.group, why = ?running.standing(), "a replica that was never admitted is removed"
+    );
+    remove_excluded(replicas, running, stage, None).await;
+}
+
+/// Removes a replica that is no member, unless its group has admitted it after the entry `admitted`.
+async fn remove_excluded<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    running: &Arc<Running<C>>,
+    stage: GroupStage<C::Node>,
+    admitted: Option<LogIdOf<C>>,
+) {
+    if running.may_be_last_copy() {
+        return;
+    }
+    let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(running));
+    let running = running.clone();
+    let work = async move { owned.remove_unless_admitted(&running, stage, admitted).await.map(drop) };
+    match replicas.change(group, replica, work).await {
+        Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
+        Err(error) => {
+            tracing::warn!(group, %error, "a replica that is not a member could not be removed")
+        }
+    }
+}

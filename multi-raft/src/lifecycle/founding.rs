@@ -1,0 +1,132 @@
+//! `Founder`: creates a group, after it has asked the other members of the cluster whether the group is new.
+//!
+//! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the group or has lost its
+//! disk. It proves nothing, because members that do not answer are passed over. What protects the first group from a twin is its id.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, TryStreamExt};
+use openraft_adapters::{GroupReply, GroupStage, RaftTypeConfig};
+use openraft_core::Raft;
+use openraft_engine::{ClusterId, Timestamp};
+use parking_lot::Mutex;
+
+use crate::error::GroupError;
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::has_replica;
+
+/// How long a member may take to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The same for a member that has not answered lately. So a dead node does not cost a second for each of thousands of groups.
+const SILENT_ANSWER_WITHIN: Duration = Duration::from_millis(100);
+/// How long a member counts as silent.
+const SILENT_FOR: Duration = Duration::from_secs(10);
+/// The pause before something is asked again.
+const PAUSE: Duration = Duration::from_millis(20);
+
+pub(crate) struct Founder<C: RaftTypeConfig> {
+    /// When the groups of this node were started.
+    started: Timestamp,
+    /// The nodes that have lately not said whether they have a new group, and until when they count as silent.
+    silent: Mutex<BTreeMap<C::NodeId, Timestamp>>,
+}
+
+impl<C: RaftTypeConfig> Founder<C> {
+    pub(crate) fn new(started: Timestamp) -> Self {
+        Self { started, silent: Mutex::default() }
+    }
+
+    /// See [`MultiRaft::lead`](crate::MultiRaft::lead).
+    pub(crate) async fn lead(
+        self: &Arc<Self>,
+        replicas: &Arc<Replicas<C>>,
+        group: u64,
+    ) -> Result<Raft<C>, GroupError> {
+        replicas.wait_until_restored(group).await?;
+        replicas.may_have(group)?;
+        if let Some(running) = replicas.running(group) {
+            return Ok(running.raft.clone());
+        }
+        let (founder, owned) = (self.clone(), replicas.clone());
+        replicas.carry_out(group, async move { founder.found(&owned, group).await }).await
+    }
+
+    /// Creates the group with this node as its only member, and waits until it leads. Call this in a change of the group.
+    async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Raft<C>, GroupError> {
+        replicas.may_have(group)?;
+        if let Some(running) = replicas.running(group) {
+            return Ok(running.raft.clone());
+        }
+        replicas.lock().founding.insert(group);
+        let created = async {
+            replicas.changes.until_stopped(self.check_that_new(replicas, group)).await??;
+            let group_id = replicas.parts.store.draw().map_err(|error| GroupError::failed(group, error))?;
+            replicas.create(group, Some(ClusterId(group_id)), GroupStage::Led).await
+        };
+        let created = created.await;
+        replicas.lock().founding.remove(&group);
+        let raft = created?.raft.clone();
+        raft.trigger().elect().await.map_err(|fatal| GroupError::failed(group, fatal))?;
+        raft.wait(None).leader().await.map_err(|error| GroupError::failed(group, error))?;
+        Ok(raft)
+    }
+
+    async fn check_that_new(&self, replicas: &Replicas<C>, group: u64) -> Result<(), GroupError> {
+        let env = &replicas.parts.env;
+        let mut others = loop {
+            match (replicas.parts.members)() {
+                Some(members) => break members,
+                // A node with a new directory learns who the members are some moments after its start.
+                None if env.now() < self.started + replicas.parts.call_timeout() => env.sleep(PAUSE).await,
+                None => break Default::default(),
+            }
+        };
+        others.remove(&replicas.parts.node_id);
+        // A node that is alone in its cluster, as after a recovery, has nobody whom it could join.
+        if !others.is_empty() && replicas.lock().former.contains_key(&group) {
+            return Err(GroupError::Exists { group, reason: "this node has left it".to_owned() });
+        }
+        let asked = others.into_iter().map(|(id, node)| self.check_with(replicas, group, id, node).boxed());
+        asked.collect::<FuturesUnordered<_>>().try_collect().await
+    }
+
+    /// Fails if the node `id` has a group with this number. If it is creating one too, the node with the lower id goes on.
+    async fn check_with(
+        &self,
+        replicas: &Replicas<C>,
+        group: u64,
+        id: C::NodeId,
+        node: C::Node,
+    ) -> Result<(), GroupError> {
+        let (env, member) = (&replicas.parts.env, (Some(id), node));
+        let end = env.now() + replicas.parts.call_timeout();
+        let exists = |what: &str| Err(GroupError::Exists { group, reason: format!("node {id} {what}") });
+        loop {
+            let is_silent = self.silent.lock().get(&id).is_some_and(|until| env.now() < *until);
+            let (within, begun) = (if is_silent { SILENT_ANSWER_WITHIN } else { ANSWER_WITHIN }, env.now());
+            let Some(reply) = replicas.peers().inquire(&member, group, within).await else {
+                // A node that refuses the connection costs no time, and may be back at the next question.
+                if env.now().since(begun) >= ANSWER_WITHIN {
+                    self.silent.lock().insert(id, env.now() + SILENT_FOR);
+                }
+                return Ok(());
+            };
+            self.silent.lock().remove(&id);
+            match reply {
+                reply if has_replica(&reply) => return exists("has a replica"),
+                GroupReply::Ended { .. } | GroupReply::Destroyed => {
+                    return Err(GroupError::Destroyed { group });
+                }
+                GroupReply::Creating if id < replicas.parts.node_id || env.now() >= end => {
+                    return exists("is creating it");
+                }
+                // It gives way, unless it has asked this node before this one began.
+                GroupReply::Creating => env.sleep(PAUSE).await,
+                _ => return Ok(()),
+            }
+        }
+    }
+}

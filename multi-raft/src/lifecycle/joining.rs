@@ -1,0 +1,100 @@
+//! Creates a replica that joins an existing group, and waits until it is admitted.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
+use openraft_core::Raft;
+
+use crate::error::GroupError;
+use crate::lifecycle::excluded::{check_member, forget_if_never_admitted};
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::ANSWER_WITHIN;
+use crate::running::arrival::Standing;
+
+/// What a replica becomes in its group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JoinAs {
+    /// A voter, as soon as it has caught up.
+    Voter,
+    Learner,
+}
+
+/// See [`MultiRaft::join`](crate::MultiRaft::join).
+pub(crate) async fn join<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    group: u64,
+    members: Vec<C::Node>,
+    join_as: JoinAs,
+) -> Result<Raft<C>, GroupError> {
+    replicas.wait_until_restored(group).await?;
+    match replicas.may_have(group) {
+        Err(GroupError::Destroyed { .. }) => check_that_twin_ended(replicas, group, &members).await?,
+        other => other?,
+    }
+    if members.is_empty() {
+        let reason = "give the address of at least one member".to_owned();
+        return Err(GroupError::Refused { group, reason });
+    }
+    if let Some(present) = replicas.running(group) {
+        // If the caller knows only other members than the replica, the group may have gone on without it.
+        let known = present.others();
+        let is_new = |node: &C::Node| *node != replicas.parts.address && known.iter().all(|it| it.1 != *node);
+        if present.identity.record().group_id.is_some() && !present.leads() && members.iter().all(is_new) {
+            let members = members.iter().map(|node| (None, node.clone())).collect();
+            replicas.changes.until_stopped(check_member(replicas, &present, members)).await?;
+            replicas.may_have(group)?;
+        }
+    }
+    let present = replicas.running(group);
+    let running = match present {
+        Some(running) => running,
+        None => {
+            let owned = replicas.clone();
+            let stage = GroupStage::Joined { members, promote: join_as == JoinAs::Voter };
+            let work = async move { owned.create(group, None, stage).await };
+            replicas.carry_out(group, work).await?
+        }
+    };
+    let mut standing = running.arriving().standing.clone();
+    let settled = standing.wait_for(|standing| *standing != Standing::Arriving).await;
+    match settled.map(|standing| standing.clone()) {
+        Ok(Standing::Excluded(reason)) => {
+            forget_if_never_admitted(replicas, &running).await;
+            Err(GroupError::Refused { group, reason })
+        }
+        Ok(_) => Ok(running.raft.clone()),
+        Err(_) => Err(GroupError::NoReplica { group }),
+    }
+}
+
+/// Fails unless a node at one of these addresses has another group than the one with this number that this node knows to have
+/// ended. That one was a twin then, and the node may join the other.
+async fn check_that_twin_ended<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    members: &[C::Node],
+) -> Result<(), GroupError> {
+    let record = replicas.lock().destroyed.get(&group).cloned();
+    let Some(GroupRecord { group_id: Some(ended), stage: GroupStage::Destroyed { untold }, .. }) = record
+    else {
+        return Err(GroupError::Destroyed { group });
+    };
+    let members: Vec<_> = members.iter().map(|node| (None, node.clone())).collect();
+    let asked: Vec<_> =
+        members.iter().map(|member| replicas.peers().inquire(member, group, ANSWER_WITHIN).boxed()).collect();
+    let is_other = |answer: &_| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended);
+    if !join_all(asked).await.iter().any(is_other) {
+        return Err(GroupError::Destroyed { group });
+    }
+    if untold.is_empty() {
+        return Ok(());
+    }
+    // The record is needed until all former members are told.
+    let reason = format!(
+        "this node has destroyed another group with this number, and has not yet told {untold:?}. Ask again when they \
+         have answered, or were removed from the cluster"
+    );
+    Err(GroupError::Timeout { group, reason })
+}

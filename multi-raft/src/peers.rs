@@ -1,0 +1,145 @@
+//! `Peers`: how a node asks other nodes about a group, and what their answers mean.
+
+use std::time::Duration;
+
+use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, RaftTypeConfig, ReplicaOf};
+use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
+
+use crate::parts::MultiParts;
+
+/// How long a node may take to answer a question.
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+pub(crate) const STILL_JOINING: &str = "it is still joining the group itself";
+pub(crate) const STILL_CREATING: &str = "it is still creating the group";
+/// Why [`GroupReply::Destroyed`] is not believed.
+pub(crate) const ENDED_WITHOUT_ID: &str =
+    "it says that a group with this number was destroyed, but not which one: run the newer release there";
+
+/// A node to ask: its id, if that is known, and its address.
+pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as RaftTypeConfig>::Node);
+
+/// The question whether a node has a group with this number, and which one. It comes from no replica.
+pub(crate) fn inquiry<NID: NodeId, N: Node>(
+    group: u64,
+    from: NID,
+    cluster_name: &str,
+) -> GroupRequest<NID, N> {
+    let (from, cluster_name) = (Replica { node_id: from, store_id: StoreId(0) }, cluster_name.to_owned());
+    GroupRequest { group, group_id: None, from, cluster_name, question: GroupQuestion::StillMember }
+}
+
+pub(crate) fn is_inquiry<NID: NodeId, N: Node>(request: &GroupRequest<NID, N>) -> bool {
+    request.question == GroupQuestion::StillMember
+        && request.from.store_id == StoreId(0)
+        && request.group_id.is_none()
+}
+
+/// Whether this answer to an [`inquiry`] shows that the node has a replica. Release 0.2.0 names the leader if it does not lead.
+pub(crate) fn has_replica<N: Node>(reply: &GroupReply<N>) -> bool {
+    matches!(
+        reply,
+        GroupReply::Done { .. } | GroupReply::Failed | GroupReply::NoMember | GroupReply::AskLeader { .. }
+    )
+}
+
+/// The answer to a request that will never be granted.
+pub(crate) fn refused<N: Node>(reason: String) -> GroupReply<N> {
+    GroupReply::Refused { reason }
+}
+
+/// The answer to a request that may be granted later.
+pub(crate) fn not_now<N: Node>(reason: impl ToString) -> GroupReply<N> {
+    GroupReply::NotNow { reason: reason.to_string() }
+}
+
+/// The answer that names the leader, if one is known.
+pub(crate) fn redirect<N: Node>(leader: Option<N>) -> GroupReply<N> {
+    leader.map_or_else(|| not_now("it knows no leader"), |node| GroupReply::AskLeader { node })
+}
+
+/// Sends requests about groups to other nodes.
+pub(crate) struct Peers<'a, C: RaftTypeConfig> {
+    pub(crate) parts: &'a MultiParts<C>,
+}
+
+impl<C: RaftTypeConfig> Clone for Peers<'_, C> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<C: RaftTypeConfig> Copy for Peers<'_, C> {}
+
+impl<C: RaftTypeConfig> Peers<'_, C> {
+    pub(crate) fn question(
+        self,
+        group: u64,
+        group_id: Option<ClusterId>,
+        from: ReplicaOf<C>,
+        question: GroupQuestion<C::Node>,
+    ) -> GroupRequest<C::NodeId, C::Node> {
+        GroupRequest { group, group_id, from, cluster_name: self.parts.cluster_name.clone(), question }
+    }
+
+    /// The other nodes of the cluster that are not among `known`. A group may have moved to them.
+    pub(crate) fn rest_of_cluster(self, known: &[Addressee<C>]) -> Vec<Addressee<C>> {
+        let nodes = (self.parts.members)().unwrap_or_default().into_iter();
+        let is_new = |id, node: &_| id != self.parts.node_id && known.iter().all(|(_, other)| other != node);
+        nodes.filter(|(id, node)| is_new(*id, node)).map(|(id, node)| (Some(id), node)).collect()
+    }
+
+    /// Asks one node. The error says why there is no answer.
+    pub(crate) async fn ask(
+        self,
+        (id, node): &Addressee<C>,
+        request: GroupRequest<C::NodeId, C::Node>,
+        within: Duration,
+    ) -> Result<GroupReply<C::Node>, String> {
+        let asked = match id {
+            Some(id) => self.parts.network.ask_node_about_group(*id, node, request),
+            None => self.parts.network.ask_about_group(node, request),
+        };
+        match self.parts.env.timeout(within, asked).await {
+            Ok(answer) => answer.map_err(|error| error.to_string()),
+            Err(_) => Err("a member did not answer".to_owned()),
+        }
+    }
+
+    /// Asks one node whether it has a group with this number. `None` if it does not answer.
+    pub(crate) async fn inquire(
+        self,
+        of: &Addressee<C>,
+        group: u64,
+        within: Duration,
+    ) -> Option<GroupReply<C::Node>> {
+        self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), within).await.ok()
+    }
+
+    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none: that node may have another
+    /// group with this number. If none of `members` gives such an answer, asks the rest of the cluster.
+    pub(crate) async fn ask_members(
+        self,
+        mut members: Vec<Addressee<C>>,
+        request: GroupRequest<C::NodeId, C::Node>,
+    ) -> Option<GroupReply<C::Node>> {
+        // Without the id of the group, a twin's answer would count.
+        let mut may_have_moved = request.group_id.is_some();
+        for at in 0.. {
+            if at == members.len() && std::mem::take(&mut may_have_moved) {
+                members.extend(self.rest_of_cluster(&members));
+            }
+            let Some(member) = members.get(at) else { break };
+            match self.ask(member, request.clone(), ANSWER_WITHIN).await {
+                Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {
+                    members.push((None, node));
+                }
+                Ok(reply @ (GroupReply::Done { .. } | GroupReply::Ended { .. } | GroupReply::NoMember)) => {
+                    return Some(reply);
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,50 @@
+//! Tells a group that this node has another address.
+
+use std::collections::BTreeMap;
+
+use openraft_adapters::RaftTypeConfig;
+use openraft_core::join::Joining;
+use openraft_engine::MembershipChange;
+
+use crate::parts::MultiParts;
+use crate::running::join_requests::JoinRequester;
+use crate::running::replica::Running;
+
+/// Tells a group the present address of this node, if the membership has another one. Gives up after an error; the next
+/// call tries again.
+pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &MultiParts<C>, running: &Running<C>) {
+    let me = running.identity.replica();
+    let known = {
+        let metrics = running.raft.metrics();
+        let metrics = metrics.borrow();
+        let membership = &metrics.membership.membership;
+        let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me));
+        known.filter(|member| member.node != parts.address).cloned()
+    };
+    let Some(known) = known else { return };
+    let group = running.group;
+    let others: Vec<C::Node> = running.others().into_iter().map(|(_, node)| node).collect();
+    let told = if running.leads() || others.is_empty() {
+        let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, parts.address.clone())]));
+        running.raft.change_membership(change).await.map(drop).map_err(|error| error.to_string())
+    } else {
+        let requester = JoinRequester::new(
+            parts,
+            group,
+            others.clone(),
+            &running.raft,
+            &running.identity,
+            &running.asked,
+        );
+        let identity = running.identity.clone();
+        let joining = Joining::new(identity, parts.address.clone(), others, known.promote);
+        let joined = parts.env.timeout(parts.call_timeout(), joining.join(&requester, &parts.env)).await;
+        match joined {
+            Ok(joined) => joined.map(drop).map_err(|error| error.to_string()),
+            Err(_) => Err(joining.waiting().borrow().clone()),
+        }
+    };
+    if let Err(error) = told {
+        tracing::info!(group, error, "the group keeps the old address of this node for now");
+    }
+}

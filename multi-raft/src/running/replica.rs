@@ -1,0 +1,210 @@
+//! `Running`: a replica that was started. `LeftReplica`: what is remembered of it after it has left its group.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use openraft_adapters::{GroupReply, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, StoredMembershipOf};
+use openraft_core::join::Admission;
+use openraft_core::{ChangeMembershipError, Raft, ReadIndexError, ReadPolicy};
+use openraft_engine::{
+    ChangePrecondition, ChangeRefused, ClusterId, InvalidChange, MembershipChange, Misfit, Replica, Timestamp,
+};
+use parking_lot::Mutex;
+
+use crate::peers::{Addressee, not_now, redirect, refused};
+use crate::running::arrival::{Arriving, Standing};
+use crate::running::identity::GroupIdentity;
+use crate::running::join_requests::JoinAttempts;
+
+pub(crate) struct Running<C: RaftTypeConfig> {
+    pub(crate) group: u64,
+    pub(crate) raft: Raft<C>,
+    pub(crate) identity: Arc<GroupIdentity<C>>,
+    /// Admits other replicas while this one leads.
+    pub(crate) admission: Admission<C>,
+    /// Whether the log has said that this replica has failed.
+    pub(crate) failure_is_logged: AtomicBool,
+    pub(super) asked: Arc<JoinAttempts>,
+    pub(super) arriving: Mutex<Arc<Arriving>>,
+}
+
+impl<C: RaftTypeConfig> Drop for Running<C> {
+    fn drop(&mut self) {
+        self.stop_joining();
+    }
+}
+
+impl<C: RaftTypeConfig> Running<C> {
+    pub(crate) fn arriving(&self) -> Arc<Arriving> {
+        self.arriving.lock().clone()
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        self.arriving().standing.borrow().clone()
+    }
+
+    /// If this replica has become a member, it shares `done` with the others from now on.
+    pub(crate) fn end_arrival(&self, done: &Arc<Arriving>) {
+        if self.standing() == Standing::Member {
+            *self.arriving.lock() = done.clone();
+        }
+    }
+
+    /// Whether this replica leads its group.
+    pub(crate) fn leads(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        metrics.current_leader == Some(metrics.id)
+    }
+
+    /// The id of the group: the recorded one, or that of the group which the replica asks to admit it.
+    pub(crate) fn group_id(&self) -> Option<ClusterId> {
+        self.identity.group_id().or(self.asked.ended.get().copied())
+    }
+
+    /// Whether the membership of this replica names that one.
+    pub(crate) fn knows(&self, replica: &ReplicaOf<C>) -> bool {
+        self.raft.metrics().borrow().membership.membership.knows(replica)
+    }
+
+    /// Whether this replica knows that its group has removed it.
+    pub(crate) fn was_removed(&self) -> bool {
+        self.raft.metrics().borrow().removed
+    }
+
+    /// Whether this replica and its group disagree about what was written. It may have entries that no other one has, so its data
+    /// stays when it is removed.
+    pub(crate) fn may_be_last_copy(&self) -> bool {
+        let misfit = self.raft.metrics().borrow().misfit;
+        matches!(misfit, Some(Misfit::SetBack | Misfit::LostVote | Misfit::Contradicted))
+    }
+
+    /// If the group refuses this replica permanently and has never admitted it: what remains of its record.
+    pub(crate) fn refused(&self) -> Option<GroupStage<C::Node>> {
+        let destroyed = self.asked.ended.get().is_some();
+        let refused = matches!(self.standing(), Standing::Excluded(_))
+            && self.identity.record().group_id.is_none()
+            && (destroyed || self.admitted().is_none());
+        refused.then(|| {
+            if destroyed { GroupStage::Destroyed { untold: Vec::new() } } else { GroupStage::Removed }
+        })
+    }
+
+    /// Ends the requests to be admitted.
+    pub(crate) fn stop_joining(&self) {
+        if let Some(task) = &self.arriving().task {
+            task.abort();
+        }
+    }
+
+    /// The entry that has admitted this replica, as far as it knows.
+    pub(crate) fn admitted(&self) -> Option<LogIdOf<C>> {
+        let (me, metrics) = (self.raft.replica(), self.raft.metrics());
+        let metrics = metrics.borrow();
+        let membership = &metrics.membership.membership;
+        membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me)).map(|member| member.admitted)
+    }
+
+    /// Whether neither an answer nor its log has told this replica that it was admitted. Either may come without the other.
+    pub(crate) fn was_never_admitted(&self) -> bool {
+        self.identity.record().group_id.is_none() && self.admitted().is_none()
+    }
+
+    /// When this replica last asked to be admitted.
+    pub(crate) fn asked_at(&self) -> Option<Timestamp> {
+        *self.asked.at.lock()
+    }
+
+    /// The other nodes in the membership of this replica.
+    pub(crate) fn other_members(&self) -> Vec<Addressee<C>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+        others.map(|(id, member)| (Some(*id), member.node.clone())).collect()
+    }
+
+    /// The other members, as far as this replica knows.
+    pub(crate) fn others(&self) -> Vec<Addressee<C>> {
+        let others = self.other_members();
+        match self.identity.record().stage.without_asked_group() {
+            // Its log has not arrived yet.
+            GroupStage::Joined { members, .. } if others.is_empty() => {
+                members.into_iter().map(|node| (None, node)).collect()
+            }
+            _ => others,
+        }
+    }
+
+    /// The committed membership, after a quorum has confirmed that this replica leads. A leader at rest may have been replaced
+    /// minutes ago, and then does not know whom its successor has admitted.
+    pub(crate) async fn confirmed_membership(
+        &self,
+    ) -> Result<Arc<StoredMembershipOf<C>>, GroupReply<C::Node>> {
+        let confirmed = match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            Ok(confirmed) => confirmed,
+            Err(ReadIndexError::NotLeader(forward)) => {
+                return Err(redirect(forward.leader.map(|(_, node)| node)));
+            }
+            Err(error) => return Err(not_now(error)),
+        };
+        // The metrics are published a little later.
+        let wait = self.raft.wait(None);
+        let metrics = wait.metrics(|metrics| metrics.applied >= Some(confirmed), "the confirmed entry").await;
+        let metrics = metrics.map_err(not_now)?;
+        match metrics.membership.log_id <= metrics.committed {
+            true => Ok(metrics.membership),
+            false => Err(not_now("a membership change is under way")),
+        }
+    }
+
+    /// Removes the members that are `gone`, if this replica leads the group. Returns their addresses, or the answer that says why
+    /// they may still be members.
+    pub(crate) async fn remove_members(
+        &self,
+        gone: impl Fn(ReplicaOf<C>) -> bool,
+    ) -> Result<Vec<C::Node>, GroupReply<C::Node>> {
+        let stored = self.confirmed_membership().await?;
+        let (ids, nodes): (Vec<_>, Vec<_>) = (stored.membership.nodes().iter())
+            .filter(|(id, member)| gone(Replica { node_id: **id, store_id: member.store_id }))
+            .map(|(id, member)| (*id, member.node.clone()))
+            .unzip();
+        if ids.is_empty() {
+            return Ok(nodes);
+        }
+        // The change names only nodes. In another membership, one of them may have another replica.
+        let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
+        let change = MembershipChange::RemoveNodes(ids.into_iter().collect());
+        match self.raft.change_membership_if(change, unchanged).await {
+            Ok(_) => Ok(nodes),
+            Err(ChangeMembershipError::NotLeader(forward)) => {
+                Err(redirect(forward.leader.map(|(_, node)| node)))
+            }
+            Err(ChangeMembershipError::Refused(ChangeRefused::Invalid(InvalidChange::NoVoters))) => {
+                Err(refused(
+                    "no voter would remain. Let another node join before, or destroy the group".to_owned(),
+                ))
+            }
+            Err(error) => Err(not_now(error)),
+        }
+    }
+}
+
+/// A replica that has left. Its request to leave is repeated for a while: one of its requests to join may arrive late and make it a
+/// member again, although its data is gone. The group would then keep a member that never answers.
+pub(crate) struct LeftReplica<C: RaftTypeConfig> {
+    pub(crate) group: u64,
+    pub(crate) group_id: Option<ClusterId>,
+    pub(crate) replica: ReplicaOf<C>,
+    /// The members that it knew.
+    pub(crate) members: Vec<Addressee<C>>,
+    /// When it last asked to join, or was discarded.
+    pub(crate) asked_at: Timestamp,
+}
+
+impl<C: RaftTypeConfig> LeftReplica<C> {
+    /// `None` if the replica has never asked to join since this process was started.
+    pub(crate) fn of(running: &Running<C>) -> Option<Self> {
+        let (group, replica, members) = (running.group, running.raft.replica(), running.others());
+        Some(Self { group, group_id: running.group_id(), replica, members, asked_at: running.asked_at()? })
+    }
+}

@@ -1,0 +1,132 @@
+//! Starts one replica: gives its core the parts of the group, and then founds the group or begins to ask for admission.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use openraft_adapters::{GroupStage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf};
+use openraft_core::join::{Admission, Joining};
+use openraft_core::{Raft, RaftParts};
+use openraft_engine::ClusterVersion;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::error::GroupError;
+use crate::parts::MultiParts;
+use crate::running::arrival::{Arrival, Arriving, Standing};
+use crate::running::identity::GroupIdentity;
+use crate::running::join_requests::{JoinAttempts, JoinRequester};
+use crate::running::replica::Running;
+
+/// Why the replica that has created a group does not start with an empty log. It would be a second group with the same id.
+const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
+                                      this one a new store with `raftctl member replace`";
+
+/// Why a replica is started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// A call creates the group now. Only then the replica writes the first membership.
+    Founding,
+    /// The group exists.
+    Existing,
+}
+
+fn network_of<C: RaftTypeConfig>(
+    group: u64,
+    network: &dyn RaftNetworkFactory<C>,
+) -> Result<Arc<dyn RaftNetworkFactory<C>>, GroupError> {
+    network.for_group(group).ok_or_else(|| GroupError::failed(group, "its network carries only one group"))
+}
+
+/// The parts with which the core of `replica` starts.
+pub(crate) fn core_parts<C: RaftTypeConfig>(
+    parts: &MultiParts<C>,
+    group: u64,
+    replica: ReplicaOf<C>,
+) -> Result<RaftParts<C>, GroupError> {
+    Ok(RaftParts {
+        config: parts.config.clone(),
+        replica,
+        env: parts.env.clone(),
+        network: network_of(group, &*parts.network)?,
+        log: parts.store.log(group),
+        state_machine: (parts.state_machine)(group, parts.store.snapshots(group)),
+    })
+}
+
+/// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to ask for admission.
+/// Otherwise it shares `arrived` with the other members.
+pub(crate) async fn finish_start<C: RaftTypeConfig>(
+    parts: &MultiParts<C>,
+    group: u64,
+    raft: Raft<C>,
+    identity: Arc<GroupIdentity<C>>,
+    start: Start,
+    arrived: &Arc<Arriving>,
+) -> Result<Arc<Running<C>>, GroupError> {
+    let failed = |cause: String| GroupError::Failed { group, reason: cause };
+    let (replica, stage) = (identity.replica(), identity.record().stage.without_asked_group());
+    raft.avoid_as_leaders(parts.undialled.clone());
+    let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
+    if start == Start::Founding {
+        let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);
+        raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
+        identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
+        begin_with((parts.version)(), &raft).await.map_err(failed)?;
+    } else if !joins && !raft.is_initialized() {
+        // If it has stopped already, all the better.
+        let _ = raft.shutdown().await;
+        return Err(failed(LOG_IS_GONE.to_owned()));
+    }
+    let mut admission = Admission::new(identity.clone(), raft.clone());
+    if let Some((network, show)) = &parts.probe {
+        admission = admission.verify_by(network_of(group, &**network)?, *show);
+    }
+    // Before it asks anyone: the leader calls back.
+    parts.mailboxes.open(group, Arc::new(raft.clone()));
+
+    let asked = Arc::<JoinAttempts>::default();
+    let arrival = match stage {
+        // The log may have arrived before the answer. Until that one is recorded, the entry that admits this replica may not be
+        // committed, and may be lost with the leader.
+        GroupStage::Joined { members, promote }
+            if joins && (!raft.is_initialized() || identity.record().group_id.is_none()) =>
+        {
+            let address = parts.address.clone();
+            let requester = JoinRequester::new(parts, group, members.clone(), &raft, &identity, &asked);
+            let joining = Joining::new(identity.clone(), address.clone(), members, promote);
+            Some(Arrival { joining, requester, address })
+        }
+        _ => None,
+    };
+    let arriving = Mutex::new(match arrival {
+        None => arrived.clone(),
+        Some(arrival) => {
+            let ((told, standing), waiting) = (watch::channel(Standing::Arriving), arrival.joining.waiting());
+            let asking = async move { drop(told.send_replace(arrival.run().await)) };
+            Arc::new(Arriving { standing, waiting, task: Some(parts.env.spawn("group-arrival", asking)) })
+        }
+    });
+    Ok(Arc::new(Running {
+        group,
+        raft,
+        identity,
+        admission,
+        failure_is_logged: AtomicBool::new(false),
+        asked,
+        arriving,
+    }))
+}
+
+/// Gives a new group its version while it has one member. Later, every member would have to answer.
+async fn begin_with<C: RaftTypeConfig>(version: ClusterVersion, raft: &Raft<C>) -> Result<(), String> {
+    if version > ClusterVersion::FIRST {
+        raft.trigger().elect().await.map_err(|fatal| fatal.to_string())?;
+        raft.wait(None).leader().await.map_err(|error| error.to_string())?;
+        if let Err(error) = raft.raise_version(Some(version)).await {
+            // Upkeep tries again.
+            tracing::debug!(%version, %error, "a new group begins with the first version");
+        }
+    }
+    Ok(())
+}

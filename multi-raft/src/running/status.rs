@@ -1,0 +1,78 @@
+//! What callers see of a replica: `GroupReplica` and `GroupStatus`.
+
+use std::fmt;
+
+use openraft_adapters::RaftTypeConfig;
+use openraft_core::{Fatal, Raft, RaftMetrics};
+use openraft_engine::ClusterId;
+use tokio::sync::watch;
+
+use crate::running::arrival::Standing;
+use crate::running::replica::Running;
+
+/// A node's replica of a group.
+#[non_exhaustive]
+pub struct GroupReplica<C: RaftTypeConfig> {
+    /// The replica itself.
+    pub raft: Raft<C>,
+    /// The random id of the group. `None` until the group has admitted the replica.
+    pub group_id: Option<ClusterId>,
+    /// Whether the replica is joining, a member, or refused. The channel reports every change.
+    pub standing: watch::Receiver<Standing>,
+    /// While the replica arrives: what it waits for, as a text for an operator.
+    pub waiting: watch::Receiver<String>,
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for GroupReplica<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "GroupReplica({}, {:?})", self.raft.replica(), *self.standing.borrow())
+    }
+}
+
+/// Why the replica with these metrics has stopped, if nobody has asked it to.
+pub(crate) fn failure<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Fatal> {
+    metrics.fatal.clone().filter(|fatal| *fatal != Fatal::Stopped)
+}
+
+impl<C: RaftTypeConfig> GroupReplica<C> {
+    /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The next start of the node
+    /// starts it again.
+    pub fn failure(&self) -> Option<Fatal> {
+        failure(&self.raft.metrics().borrow())
+    }
+
+    pub(crate) fn of(running: &Running<C>) -> Self {
+        let arriving = running.arriving();
+        Self {
+            raft: running.raft.clone(),
+            group_id: running.identity.record().group_id,
+            standing: arriving.standing.clone(),
+            waiting: arriving.waiting.clone(),
+        }
+    }
+}
+
+/// What a node has of a group.
+#[non_exhaustive]
+pub enum GroupStatus<C: RaftTypeConfig> {
+    /// A replica that was started. It may have [failed](GroupReplica::failure) since.
+    Running(GroupReplica<C>),
+    /// A replica that could not be started, or whose data could not be removed. If it only lacks its snapshot, the node keeps
+    /// asking the other members for one.
+    Failed {
+        /// The cause.
+        reason: String,
+    },
+    /// Nothing: the group was destroyed.
+    Destroyed,
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for GroupStatus<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Running(replica) => f.debug_tuple("Running").field(replica).finish(),
+            Self::Failed { reason } => f.debug_tuple("Failed").field(reason).finish(),
+            Self::Destroyed => f.write_str("Destroyed"),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tells the former members of groups that this node has destroyed, until each has noted it.
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
+use openraft_engine::Replica;
+
+use crate::lifecycle::replicas::Replicas;
+use crate::peers::ANSWER_WITHIN;
+
+/// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked once in a call,
+/// and not again if it has left the cluster.
+pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>) {
+    let destroyed: Vec<_> =
+        replicas.lock().destroyed.iter().map(|(group, record)| (*group, record.clone())).collect();
+    let cluster = (replicas.parts.members)().unwrap_or_default();
+    let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
+    let mut silent = BTreeSet::new();
+    for (group, record) in destroyed {
+        let GroupStage::Destroyed { untold } = &record.stage else { continue };
+        if untold.is_empty() {
+            continue;
+        }
+        let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
+        let asked = untold.iter().filter(|node| !silent.contains(*node)).map(|node| {
+            let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::Destroyed);
+            async move { (node, replicas.peers().ask(&(None, node.clone()), request, ANSWER_WITHIN).await) }
+                .boxed()
+        });
+        let (asked, mut left): (Vec<_>, _) = (asked.collect(), untold.clone());
+        for (node, answer) in join_all(asked).await {
+            match answer {
+                Ok(GroupReply::Done { .. }) => left.retain(|other| other != node),
+                Ok(_) => {}
+                Err(_) => drop(silent.insert(node.clone())),
+            }
+        }
+        left.retain(|node| !(silent.contains(node) && has_left(node)));
+        if left.len() == untold.len() {
+            continue;
+        }
+        let record = GroupRecord { stage: GroupStage::Destroyed { untold: left }, ..record };
+        // If this fails, they are told once more after a restart.
+        if let Err(error) = replicas.parts.store.record(group, Some(record.clone())).await {
+            tracing::warn!(group, %error, "could not record which nodes know that the group was destroyed");
+        }
+        replicas.lock().destroyed.insert(group, record);
+    }
+}

@@ -1,0 +1,86 @@
+//! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups; without this, they
+//! would go on doing so.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use openraft_adapters::{RaftTypeConfig, VoteOf};
+use openraft_core::Raft;
+use openraft_engine::Timestamp;
+
+use crate::concurrent::for_each;
+use crate::lifecycle::replicas::Replicas;
+use crate::placement::preferred_leader;
+
+/// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from getting
+/// its groups back each time.
+const STAYS: Duration = Duration::from_secs(300);
+
+/// Since when this node leads a group, and under which vote.
+pub(super) struct Leading<C: RaftTypeConfig>(BTreeMap<u64, (VoteOf<C>, Timestamp)>);
+
+impl<C: RaftTypeConfig> Default for Leading<C> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<C: RaftTypeConfig> Leading<C> {
+    /// Hands over the groups that this node has led for long enough.
+    pub(super) async fn spread(&mut self, replicas: &Replicas<C>) {
+        let now = replicas.parts.env.now();
+        let mut misplaced = find_misplaced(replicas);
+        let mut since = BTreeMap::new();
+        misplaced.retain(|(group, raft, _)| {
+            let vote = raft.metrics().borrow().vote;
+            let known = self.0.get(group).filter(|(led, _)| *led == vote);
+            let begun = known.map_or(now, |(_, begun)| *begun);
+            since.insert(*group, (vote, begun));
+            now.since(begun) >= STAYS
+        });
+        self.0 = since;
+        hand_over::<C>(misplaced).await;
+    }
+}
+
+/// A group that this node leads, and the node that should lead it.
+type Misplaced<C> = (u64, Raft<C>, <C as RaftTypeConfig>::NodeId);
+
+/// The groups that this node leads although another voter should, which answers, can be dialled and has the whole log.
+fn find_misplaced<C: RaftTypeConfig>(replicas: &Replicas<C>) -> Vec<Misplaced<C>> {
+    let undialled = (replicas.parts.undialled)();
+    let groups = replicas.lock();
+    let found = groups.running.iter().filter_map(|(group, running)| {
+        let metrics = running.raft.metrics();
+        let metrics = metrics.borrow();
+        let membership = &metrics.membership.membership;
+        let ([voters], true) = (membership.voters(), metrics.current_leader == Some(metrics.id)) else {
+            return None;
+        };
+        let to = preferred_leader(*group, voters).filter(|to| !undialled.contains(to))?;
+        let ready = |follower: &openraft_core::FollowerMetrics<C>| {
+            follower.reachable && follower.matched >= metrics.committed
+        };
+        metrics.followers.get(&to).is_some_and(ready).then(|| (*group, running.raft.clone(), to))
+    });
+    found.collect()
+}
+
+/// Hands over these groups, and returns how many have another leader now.
+async fn hand_over<C: RaftTypeConfig>(misplaced: Vec<Misplaced<C>>) -> usize {
+    let moved = &AtomicUsize::new(0);
+    for_each(misplaced, |(group, raft, to)| async move {
+        match raft.transfer_leader(Some(to)).await {
+            Ok(()) => drop(moved.fetch_add(1, Ordering::Relaxed)),
+            Err(error) => tracing::debug!(group, %to, %error, "the group keeps its leader for now"),
+        }
+    })
+    .await;
+    moved.load(Ordering::Relaxed)
+}
+
+/// See [`MultiRaft::spread_leaders`](crate::MultiRaft::spread_leaders).
+pub(crate) async fn spread_now<C: RaftTypeConfig>(replicas: &Replicas<C>) -> usize {
+    hand_over::<C>(find_misplaced(replicas)).await
+}

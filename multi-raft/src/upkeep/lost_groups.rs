@@ -1,0 +1,129 @@
+//! `LostGroups`: asks the members of groups with which this node has lost touch.
+//!
+//! A replica that has no leader asks whether it is still a member. While it did not run, the group may have removed it. If all
+//! members that it knows have left since, or the group was destroyed, nobody tells it. Then it asks the other nodes of the
+//! cluster too.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
+use openraft_engine::Replica;
+use parking_lot::Mutex;
+
+use crate::concurrent::for_each;
+use crate::lifecycle::destroying::note_destroyed;
+use crate::lifecycle::excluded::check_member;
+use crate::lifecycle::leaving::ask_to_leave;
+use crate::lifecycle::replicas::Replicas;
+use crate::running::arrival::Standing;
+use crate::upkeep::survey::SurveyCache;
+
+/// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next numbers.
+const ASK_AT_ONCE: usize = 64;
+
+#[derive(Default)]
+pub(super) struct LostGroups {
+    /// Whether the task that asks is running.
+    is_asking: AtomicBool,
+    /// The groups whose leader may have failed lately.
+    doubted: Mutex<BTreeSet<u64>>,
+    /// The last group without a leader that has asked whether it is still a member.
+    asked_last: AtomicU64,
+}
+
+impl LostGroups {
+    /// Notes that the leaders of these groups may have failed.
+    pub(super) fn doubt(&self, groups: Vec<u64>) {
+        self.doubted.lock().extend(groups);
+    }
+
+    /// Starts a task that asks the members of groups with which this node has lost touch, unless the last one still runs. Members
+    /// that do not answer must not delay the caller.
+    pub(super) fn check_lost_groups<C: RaftTypeConfig>(
+        self: &Arc<Self>,
+        replicas: &Arc<Replicas<C>>,
+        surveys: &Arc<SurveyCache<C>>,
+    ) {
+        if self.is_asking.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let doubted = std::mem::take(&mut *self.doubted.lock());
+        let (lost, owned, surveys) = (self.clone(), replicas.clone(), surveys.clone());
+        replicas.parts.env.spawn("group-ends", async move {
+            let work = async {
+                repeat_leave_requests(&owned).await;
+                lost.check_leaderless(&owned, &surveys, doubted).await;
+                check_restoring(&owned).await;
+            };
+            // A shutdown cancels the work.
+            let _ = owned.changes.until_stopped(work).await;
+            lost.is_asking.store(false, Ordering::Relaxed);
+        });
+    }
+
+    /// Removes the replicas that have no leader because they are no members any more, or their group has ended. A replica that
+    /// was away still names the leader that it knew before. So the replicas of the `doubted` groups ask too, and those whose log
+    /// excludes the leader or themselves.
+    async fn check_leaderless<C: RaftTypeConfig>(
+        &self,
+        replicas: &Arc<Replicas<C>>,
+        surveys: &SurveyCache<C>,
+        mut doubted: BTreeSet<u64>,
+    ) {
+        doubted.extend(&surveys.current(replicas).leaderless);
+        let mut asking = replicas.running_of(&Vec::from_iter(doubted));
+        asking.retain(|running| running.standing() == Standing::Member);
+        let last = self.asked_last.load(Ordering::Relaxed);
+        let next = asking.partition_point(|running| running.group <= last);
+        asking.rotate_left(next);
+        asking.truncate(ASK_AT_ONCE);
+        self.asked_last.store(asking.last().map_or(last, |running| running.group), Ordering::Relaxed);
+        for_each(asking, |running| async move { check_member(replicas, &running, running.others()).await })
+            .await;
+    }
+}
+
+/// Repeats recent requests to leave: a late request to join may have added the replica again.
+async fn repeat_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
+    let left = std::mem::take(&mut replicas.lock().left);
+    for_each(left, |left| ask_to_leave(replicas, left)).await;
+}
+
+/// Removes the replicas that wait for a snapshot in vain, because they are no members any more.
+async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
+    let mut restoring = replicas.lock().restoring.clone();
+    restoring.retain(|_, record| record.group_id.is_some());
+    for_each(restoring, |(group, record)| async move {
+        let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
+        let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::StillMember);
+        // After an error the replica is still listed, and asks again.
+        match replicas.peers().ask_members(Vec::new(), request).await {
+            Some(GroupReply::Ended { group_id }) => {
+                drop(note_destroyed(replicas, group, group_id, None).await)
+            }
+            Some(GroupReply::NoMember) => {
+                let owned = replicas.clone();
+                let work = async move {
+                    if owned.lock().restoring.get(&group) != Some(&record) {
+                        return Ok(());
+                    }
+                    // Like a running replica that has lost its vote, it may be the last copy.
+                    let state = owned.parts.store.log(group).log_state().await;
+                    if !state.is_ok_and(|state| !state.vote.is_lost()) {
+                        return Ok(());
+                    }
+                    tracing::info!(
+                        group,
+                        "a replica without a snapshot is no member any more, and is removed"
+                    );
+                    owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
+                };
+                drop(replicas.carry_out(group, work).await);
+            }
+            _ => {}
+        }
+    })
+    .await;
+}

@@ -1,0 +1,81 @@
+//! What a node does for its groups by itself. Four tasks each make a round every second, and end with the groups.
+
+mod destroyed;
+mod idle_logs;
+pub(crate) mod leaders;
+mod lost_groups;
+mod removed;
+mod restoring;
+mod round;
+mod stuck_disk;
+pub(crate) mod survey;
+mod versions;
+mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use openraft_adapters::RaftTypeConfig;
+
+use crate::lifecycle::replicas::Replicas;
+use crate::upkeep::destroyed::tell_of_destroyed;
+use crate::upkeep::idle_logs::IdleLogs;
+use crate::upkeep::leaders::Leading;
+use crate::upkeep::lost_groups::LostGroups;
+use crate::upkeep::removed::delete_removed;
+use crate::upkeep::round::UpkeepRound;
+use crate::upkeep::survey::SurveyCache;
+use crate::upkeep::versions::raise_versions;
+
+/// How often the node tells others of destroyed groups again, and raises the version of groups, in rounds.
+const TELL_EVERY: u64 = 5;
+/// How often it looks for groups that another node should lead, in rounds.
+const SPREAD_EVERY: u64 = 10;
+
+/// Starts the tasks. They keep `surveys` up to date, and say in `disk_is_stuck` whether a write of the store takes too long.
+pub(crate) fn spawn<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    surveys: Arc<SurveyCache<C>>,
+    disk_is_stuck: Arc<AtomicBool>,
+) {
+    let lost = Arc::<LostGroups>::default();
+    spawn_main_task(replicas, surveys.clone(), lost.clone());
+    watch::spawn(replicas, surveys.clone(), lost);
+    stuck_disk::spawn(replicas, surveys, disk_is_stuck);
+    restoring::spawn(replicas);
+}
+
+/// Starts the task for all work that may wait for the disk or for other nodes.
+fn spawn_main_task<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    surveys: Arc<SurveyCache<C>>,
+    lost: Arc<LostGroups>,
+) {
+    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    replicas.parts.env.spawn("group-upkeep", async move {
+        let (mut leading, mut logs) = (Leading::default(), IdleLogs::new());
+        for round in 0_u64.. {
+            let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await else { return };
+            let work = async {
+                // The records of such a store may be old, and its logs may be the last copies.
+                if replicas.parts.store.is_set_back() {
+                    return;
+                }
+                replicas.clear_leftovers().await;
+                delete_removed(replicas, &surveys).await;
+                if round % TELL_EVERY == 0 {
+                    tell_of_destroyed(replicas).await;
+                    lost.check_lost_groups(replicas, &surveys);
+                    raise_versions(replicas, &surveys).await;
+                }
+                if round % SPREAD_EVERY == 0 && replicas.parts.spread_leaders {
+                    leading.spread(replicas).await;
+                }
+                logs.shorten(replicas, round).await;
+            };
+            if replicas.changes.until_stopped(work).await.is_err() {
+                return;
+            }
+        }
+    });
+}

@@ -1,0 +1,42 @@
+//! Removes the data of replicas that know that they are no members.
+
+use std::sync::Arc;
+
+use openraft_adapters::{GroupStage, RaftTypeConfig};
+
+use crate::error::GroupError;
+use crate::lifecycle::excluded::forget_if_never_admitted;
+use crate::lifecycle::replicas::Replicas;
+use crate::upkeep::survey::SurveyCache;
+
+/// Removes the replicas that know that they were removed from their group, or that it does not take them.
+pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>, surveys: &SurveyCache<C>) {
+    let survey = surveys.current(replicas);
+    for running in replicas.running_of(&survey.arriving) {
+        forget_if_never_admitted(replicas, &running).await;
+    }
+    for running in replicas.running_of(&survey.removed) {
+        // Since the survey, a new replica may have taken the place of the removed one.
+        if !running.was_removed() || running.may_be_last_copy() {
+            continue;
+        }
+        let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));
+        let work = async move {
+            owned.stop(&running).await;
+            let record = running.identity.record();
+            if running.was_removed() && !running.may_be_last_copy() {
+                tracing::info!(group, "this replica was removed from its group, and its data is removed");
+                return owned.remove(&running, GroupStage::Removed).await;
+            }
+            // Before it stopped, a leader may have admitted it again, and it may have acknowledged entries since.
+            drop(running);
+            owned.run(group, record).await.map(drop)
+        };
+        match replicas.change(group, replica, work).await {
+            Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
+            Err(error) => {
+                tracing::error!(group, %error, "the data of a removed replica could not be deleted")
+            }
+        }
+    }
+}

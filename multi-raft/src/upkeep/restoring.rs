@@ -1,0 +1,44 @@
+//! Starts replicas that have lost their snapshot, as soon as another member sends one.
+//!
+//! The node's start must not wait for this. A node serves its peers only after it has started, so nodes that lack the snapshots of
+//! different groups would wait for each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::RaftTypeConfig;
+
+use crate::concurrent::for_each;
+use crate::lifecycle::replicas::Replicas;
+use crate::running::address::tell_address;
+use crate::upkeep::round::UpkeepRound;
+
+/// The pause after each attempt is a second longer than the one before, up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take minutes to arrive.
+pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
+    let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
+    replicas.parts.env.spawn("group-restoring", async move {
+        let mut pause = Duration::ZERO;
+        while let Some(round) = UpkeepRound::next(&weak, &env).await {
+            let replicas = &round.replicas;
+            let groups: Vec<u64> = replicas.lock().restoring.keys().copied().collect();
+            // After a shutdown there is no next round.
+            let _ = replicas.changes.until_stopped(for_each(groups, |group| restore(replicas, group))).await;
+            drop(round);
+            env.sleep(pause).await;
+            pause = (pause + Duration::from_secs(1)).min(PAUSE_MAX);
+        }
+    });
+}
+
+/// Tries once more to start the replica, unless its group was destroyed meanwhile.
+async fn restore<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) {
+    let Ok(change) = replicas.changes.begin(group) else { return };
+    let Some(record) = replicas.lock().restoring.get(&group).cloned() else { return };
+    // An error is logged, and stays in the list of groups.
+    let Ok(running) = replicas.run(group, record).await else { return };
+    drop(change);
+    tell_address(&replicas.parts, &running).await;
+}
