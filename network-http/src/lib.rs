@@ -3,18 +3,16 @@
 //!
 //! # Layout
 //!
-//! - [`frame`]: the format of a message on a stream, and its decoder.
-//! - `wire`: the payloads of the frames. `handshake`: which nodes may exchange messages. `snapshot_content`: which
-//!   frames make a snapshot. `body`: frames as an HTTP body, and back.
-//! - `addressing`: for whom a question about a group is meant.
-//! - `repair`: how a node asks for what is damaged on its own disk.
-//! - `transfers`: the limits for snapshots, and how far each of them is.
-//! - `client`: [`HttpNetwork`], and the three connections to each peer.
-//! - `server`: [`serve`], and one task for each stream of a peer.
-//! - `tls`: [`Tls`], the certificates of both sides. `small_file` reads such files, up to a limit.
+//! - `wire`: what nodes send to each other, in [frames](frame) and plain requests, and who may send it. Without I/O.
+//! - `body`: frames as the body of an HTTP message, and back.
+//! - `client`: [`HttpNetwork`], and the connections to each peer.
+//! - `server`: [`serve`], for peers and clients at one address.
+//! - `tls`: [`Tls`], the certificates of both sides, and a [`Connection`] with or without them.
 //! - `tokens`: [`TokenSet`], the secrets that a program accepts and sends. `role`: [`Role`], what their holders are.
-//! - `gather`: writes the frames of a connection to its socket together.
-//! - [`HttpOptions`] and [`ServerLimits`]: every time and size that can be set.
+//!   `small_file` reads tokens and keys, up to a limit.
+//! - `transfers`: the limits for snapshots, and how far each of them is. `traffic`: counts what is sent to peers.
+//! - `options`: [`HttpOptions`] and [`ServerLimits`], every time and size that can be set.
+//! - `testing`: code that only tests use.
 //!
 //! # On the wire
 //!
@@ -61,27 +59,17 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Sockets are not simulated: this crate runs on tokio's clock and tasks directly, and simulations use another network.
 
-mod addressing;
 mod body;
 mod client;
-pub mod frame;
-#[doc(hidden)]
-pub mod fuzzing;
-mod gather;
-#[cfg(test)]
-mod golden;
-mod handshake;
 mod options;
-mod repair;
 mod role;
 mod server;
 mod small_file;
-mod snapshot_content;
+mod testing;
 mod tls;
 mod tokens;
 mod traffic;
 mod transfers;
-mod turns;
 mod wire;
 
 pub use client::{Dialer, Dns, HttpNetwork, PeerAddress, Resolver, Troubles, innermost};
@@ -90,11 +78,13 @@ pub use role::Role;
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;
+#[doc(hidden)]
+pub use testing::fuzzing;
 pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};
 pub use tokens::{TokenHolder, TokenSet};
 pub use traffic::{Distribution, LaneTraffic, PeerTraffic, Traffic};
 pub use transfers::{SnapshotLimits, SnapshotTotals, SnapshotTransfer, SnapshotTransfers};
-pub use wire::{KNOWN_VERSION_HEADER, WIRE_VERSION};
+pub use wire::{KNOWN_VERSION_HEADER, WIRE_VERSION, frame};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

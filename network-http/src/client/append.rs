@@ -15,10 +15,9 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::append_connection::Share;
 use super::peer::Peer;
-use crate::frame::{Frame, Kind};
-use crate::handshake;
-use crate::turns::Full;
-use crate::wire::{self, StreamKind, WireError};
+use crate::body::fair_queue::Full;
+use crate::wire::frame::{Frame, Kind};
+use crate::wire::{self, StreamKind, WireError, handshake};
 
 /// A stream of appends. With the first message, it joins the connection that its group uses.
 ///

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::route::Route;
 use crate::body::FrameBody;
-use crate::frame::Frame;
-use crate::turns::{Full, Message, Turns};
+use crate::body::fair_queue::{Full, Message, Turns};
 use crate::wire::StreamKind;
+use crate::wire::frame::Frame;
 use crate::{OwnedTask, lock};
 
 /// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.

@@ -16,12 +16,13 @@ use tokio::time::timeout;
 
 use super::bulk;
 use crate::body::{FrameBody, FrameReader};
-use crate::frame::Kind;
-use crate::handshake::{self, Answer, Refusal};
 use crate::lock;
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
-use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION};
+use crate::traffic::Counters;
+use crate::wire::frame::Kind;
+use crate::wire::handshake::{self, Answer, Refusal};
+use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
 
 /// Why a stream could not be opened.
 #[derive(Clone, Debug)]
@@ -227,4 +228,25 @@ pub(crate) async fn open_stream<NID: NodeId>(
         .await
         .unwrap_or_else(|_| Err(NetworkError::Timeout { target: name.to_owned(), after }.into()))?;
     Ok(Link { reader, peer, known_version, resumes, connection, small_buffer })
+}
+
+impl WireError {
+    /// The same for the caller that waits for the answer of `target`. It is counted as a refusal.
+    pub(crate) fn into_network_error(self, target: &str, counters: &Counters) -> NetworkError {
+        match self {
+            Self::Overloaded => {
+                let reason = "it has more messages waiting than it accepts";
+                counters.refused(reason);
+                NetworkError::unreachable_because(target, reason)
+            }
+            Self::Stopped(reason) => {
+                counters.refused("it has stopped");
+                NetworkError::unreachable_because(target, format!("it has stopped: {reason}"))
+            }
+            Self::Refused(reason) => {
+                counters.refused(&reason);
+                NetworkError::Refused { target: target.to_owned(), reason }
+            }
+        }
+    }
 }

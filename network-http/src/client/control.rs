@@ -15,12 +15,11 @@ use super::connect::Link;
 use super::outage::Outage;
 use super::route::Route;
 use crate::body::{FrameBody, Piece};
-use crate::frame::{self, Frame, Kind};
-use crate::handshake;
 use crate::traffic::Counters;
 #[cfg(feature = "next-release")]
 use crate::wire::FIRST_GROUP;
-use crate::wire::{self, StreamKind, WireError};
+use crate::wire::frame::{self, Frame, Kind};
+use crate::wire::{self, StreamKind, WireError, handshake};
 use crate::{OwnedTask, lock};
 
 /// The requests that wait for an answer, by their ids; or why there will be no more answers.

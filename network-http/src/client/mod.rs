@@ -6,7 +6,7 @@
 //! - `dialer`: opens connections, here and for other clients of nodes. `resolver`: finds the socket addresses for it.
 //! - `connect`: does the handshake on a new connection.
 //! - `bulk`: settings for connections that carry much data.
-//! - `outage`: when to try again after an error, and what to log.
+//! - `outage`: when to try again after an error, and what to log. `troubles` lists these errors.
 //! - `control`: the connection for votes and heartbeats.
 //! - `append_connection`: a connection for the appends of several groups. `append`: the stream of one group on it.
 //! - `plain`: requests on a connection of their own, to form or to join a cluster or for entries of a log.
@@ -25,12 +25,12 @@ mod resolver;
 mod route;
 mod sent;
 mod snapshot;
+mod troubles;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use http::HeaderValue;
@@ -40,25 +40,26 @@ use openraft_adapters::{
     JoinNetwork, JoinReply, JoinRequest, NetworkError, RaftNetwork, RaftNetworkFactory, RaftTypeConfig,
     codec,
 };
-use openraft_engine::{BasicNode, ClusterVersion, NodeId, Replica};
+use openraft_engine::{BasicNode, ClusterVersion, Replica};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::addressing::Named;
 use crate::lock;
 use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Tls;
 use crate::tokens::TokenSet;
 use crate::traffic::Traffic;
 use crate::transfers::SnapshotTransfers;
+use crate::wire::addressing::Named;
 use crate::wire::{self, FIRST_GROUP, FORM_PATH, GROUP_PATH, JOIN_PATH, TOKEN_PATH};
 pub use connect::innermost;
 pub use dialer::Dialer;
-use outage::Outage;
 use peer::Peer;
 use plain::{Connections, PlainRequest, UNKNOWN_PATH};
 pub use resolver::{Dns, Resolver};
 use route::Route;
+use troubles::Outages;
+pub use troubles::Troubles;
 
 /// Where a node listens.
 pub trait PeerAddress {
@@ -128,43 +129,6 @@ impl<C: RaftTypeConfig> FactoryState<C> {
 }
 
 type Routes<C> = LiteMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>>;
-
-type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>;
-
-/// For an operator: the peers that this node cannot reach, or that refuse its messages. This value does not keep the
-/// network's connections open.
-#[derive(Clone)]
-pub struct Troubles<NID>(Outages<NID>);
-
-impl<NID: NodeId> Troubles<NID> {
-    /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them, each with
-    /// the reason. Only peers that the core uses are listed.
-    pub fn list(&self) -> BTreeMap<NID, NetworkError> {
-        let outages = lock(&self.0);
-        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble()?))).collect()
-    }
-
-    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
-    pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
-        let outages = lock(&self.0);
-        outages
-            .iter()
-            .filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble_of(group)?)))
-            .collect()
-    }
-
-    /// The approximate time for a message to each peer and its answer.
-    pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
-        let outages = lock(&self.0);
-        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.round_trip()?))).collect()
-    }
-}
-
-impl<NID: NodeId> fmt::Debug for Troubles<NID> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Troubles").field(&self.list()).finish()
-    }
-}
 
 /// The network over HTTP/2, for the core. Clones are handles to the same network.
 ///

@@ -11,9 +11,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::handshake::Refusal;
 use crate::lock;
 use crate::options::HttpOptions;
+use crate::wire::handshake::Refusal;
 
 /// Whether one peer can be reached. Its connections share this value.
 pub(crate) struct Outage {

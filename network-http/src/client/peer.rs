@@ -18,8 +18,8 @@ use super::append::HttpAppendStream;
 use super::outage::Acceptance;
 use super::route::Route;
 use super::snapshot;
-use crate::frame::Kind;
-use crate::repair::{self, Wanted};
+use crate::wire::frame::Kind;
+use crate::wire::repair::{self, Wanted};
 
 /// The network of one group to one peer. Clones are the same handle.
 pub(crate) struct Peer<C: RaftTypeConfig> {

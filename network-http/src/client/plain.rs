@@ -12,10 +12,10 @@ use openraft_adapters::NetworkError;
 use openraft_engine::HumanTime;
 
 use super::connect::{self, OpenConnection};
-use crate::Dialer;
-use crate::addressing::Named;
+use super::dialer::Dialer;
 use crate::lock;
 use crate::options::HttpOptions;
+use crate::wire::addressing::Named;
 use crate::wire::{VERSION_HEADER, WIRE_VERSION};
 
 /// A plain request.

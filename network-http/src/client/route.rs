@@ -19,9 +19,9 @@ use super::plain::PlainRequest;
 use super::{FactoryState, bulk, describe};
 use crate::body::FrameBody;
 use crate::lock;
-use crate::repair::{Decoded, RepairRequest, Wanted};
 use crate::traffic::Counters;
 use crate::transfers::SnapshotTransfers;
+use crate::wire::repair::{Decoded, RepairRequest, Wanted};
 use crate::wire::{self, Hello, REPAIR_PATH, StreamKind};
 
 /// An attempt to connect. All callers that need the connection wait for the same attempt.

@@ -21,11 +21,10 @@ use super::connect::Link;
 use super::peer::Peer;
 use super::sent::Sent;
 use crate::body::{FrameBody, Piece, ReadFrameError};
-use crate::frame::{self, Frame, Kind};
-use crate::handshake;
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 use crate::transfers::Progress;
-use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError};
+use crate::wire::frame::{self, Frame, Kind};
+use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError, handshake};
 
 /// How many pieces may wait for the connection: a chunk and its head.
 const QUEUED_PIECES: usize = 2;

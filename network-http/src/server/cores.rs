@@ -10,7 +10,7 @@ use openraft_engine::ClusterVersion;
 
 use super::guard::Guard;
 use super::intake::Intake;
-use crate::TokenSet;
+use crate::tokens::TokenSet;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::FIRST_GROUP;
 

@@ -13,15 +13,16 @@ use openraft_adapters::{JoinReply, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
 use tokio::sync::Notify;
 
-use super::Node;
-use super::connection::Origin;
+use super::origin::Origin;
+use super::shared::Node;
 use crate::body::FrameBody;
-use crate::frame::Kind;
 use crate::options::MAX_SMALL_FRAME_BYTES;
+use crate::role::Role;
+use crate::tokens::TokenSet;
+use crate::wire::frame::Kind;
 use crate::wire::{
     self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, REPAIR_PATH, StreamKind, WIRE_VERSION,
 };
-use crate::{Role, TokenSet};
 
 /// The body of an answer, or the status and the text of an error.
 type Answer = Result<FrameBody, (StatusCode, String)>;

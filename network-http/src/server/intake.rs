@@ -17,8 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::lock;
-use crate::snapshot_content::SnapshotContent;
 use crate::transfers::{KeptBytes, Progress, SnapshotTransfers};
+use crate::wire::snapshot_content::SnapshotContent;
 
 /// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
 const LEAVING: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::Role;
+use crate::role::Role;
 
 /// Where a server listens: at the address that its peers know, and perhaps at others, which serve less.
 #[derive(Debug)]

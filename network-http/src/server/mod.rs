@@ -1,35 +1,35 @@
 //! The server: one address for peers and for clients, HTTP/1.1 and HTTP/2.
 //!
 //! - this file: the parts of a server, how it accepts connections, and how it stops.
-//! - `listeners`: its addresses.
-//! - `connection`: one connection, and where each of its requests goes. `visitor`: who is at its other end.
-//! - `requests`: in which task each request runs. `one_task`: runs requests in the task of their connection.
+//! - `listeners`: its addresses. `shared`: what all its connections share.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
+//! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other end.
+//! - `executor`: in which task each request runs.
+//! - `routing`: where each request goes. `answer`: the type of its answer. `refusal`: the answer if it is not served.
+//! - `peer_requests`: the requests of other nodes. `guard`: which of them must have the token.
+//! - `stream`: one stream of a peer, from the handshake to its end.
 //! - `cores`: the core of each group.
-//! - `guard`: which requests of peers must have the token.
-//! - `peer_stream`: one stream of a peer, from the handshake to its end. After the handshake, `append`, `control` or
-//!   `snapshot` serves it.
 //! - `intake`: which snapshots are received, and what is kept of one whose connection broke.
 
-mod append;
+mod answer;
 mod connection;
-mod control;
 mod cores;
+mod executor;
 mod guard;
-mod in_order;
 mod intake;
 mod listeners;
-mod one_task;
-mod peer_stream;
+mod origin;
+mod peer_requests;
 mod places;
-mod requests;
-mod snapshot;
+mod refusal;
+mod routing;
+mod shared;
+mod stream;
 mod visitor;
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,13 +43,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tower_service::Service;
 
-use crate::ServerLimits;
-use crate::lock;
-use crate::{OwnedTask, Tls};
-use places::Places;
-
+use crate::OwnedTask;
+use crate::options::ServerLimits;
+use crate::tls::Tls;
 pub use cores::RaftSlot;
 pub use listeners::Listeners;
+use places::Places;
+use shared::{Node, Phase};
 pub use visitor::Visitor;
 
 /// The parts that a server needs.
@@ -71,56 +71,6 @@ pub struct ServerParts<C: RaftTypeConfig, S> {
 impl<C: RaftTypeConfig, S> fmt::Debug for ServerParts<C, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServerParts").field("limits", &self.limits).finish_non_exhaustive()
-    }
-}
-
-/// The steps of a stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
-    Serving,
-    /// The server accepts no new connections, and finishes the requests of clients. It still serves peers.
-    Draining,
-    /// All connections end now.
-    Cut,
-}
-
-/// Completes when the stop has reached the phase `at_least`, or the server was dropped.
-async fn reached(mut phase: watch::Receiver<Phase>, at_least: Phase) {
-    let _ = phase.wait_for(|now| *now >= at_least).await;
-}
-
-/// The values that all connections share.
-struct Node<C: RaftTypeConfig> {
-    identity: Arc<dyn IdentityStore<C>>,
-    raft: RaftSlot<C>,
-    formation: Arc<dyn FormationServer<C>>,
-    join: Arc<dyn JoinServer<C>>,
-    limits: ServerLimits,
-    tls: Option<Tls>,
-    phase: watch::Receiver<Phase>,
-    refusals: Arc<Refusals>,
-}
-
-/// The last reason for refusing each peer. With it, a peer that asks again and again does not fill the log.
-#[derive(Default)]
-struct Refusals(Mutex<BTreeMap<String, String>>);
-
-/// For how many peers the reason is remembered.
-const REMEMBERED_REFUSALS: usize = 256;
-
-impl Refusals {
-    /// Logs that `asker` was refused: as a warning if the reason is new, and for debugging if it is the same as before.
-    fn log(&self, asker: &str, reason: &str) {
-        let mut refused = lock(&self.0);
-        if refused.get(asker).is_some_and(|before| before == reason) {
-            tracing::debug!(asker, reason, "refused a peer again");
-            return;
-        }
-        if refused.len() >= REMEMBERED_REFUSALS {
-            refused.clear();
-        }
-        refused.insert(asker.to_owned(), reason.to_owned());
-        tracing::warn!(asker, reason, "refused a peer");
     }
 }
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::{Role, lock};
+use crate::lock;
+use crate::role::Role;
 
 /// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two of them for its
 /// dials, and one more during a snapshot.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 
+use crate::role::Role;
 use crate::tls::Certified;
-use crate::{Role, TokenSet};
+use crate::tokens::TokenSet;
 
 /// The other end of a connection. Each request that the server passes to the application has it among its extensions. It displays
 /// as words for a log: the name in its certificate, and its address.

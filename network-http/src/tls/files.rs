@@ -6,7 +6,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
-use crate::read_small_file;
+use crate::small_file::read_small_file;
 
 /// The limit for each file. A list of all public CAs takes a small part of it.
 const MAX_FILE_BYTES: u64 = 4 << 20;

@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
+use super::gather::Gathering;
 use super::names::Shown;
 use super::trust::{Half, Trust};
-use crate::gather::Gathering;
 
 type Stream = Gathering<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 

@@ -12,15 +12,14 @@ use super::authorities::provider;
 use super::files::certificates;
 use super::renewal::LOOK_EVERY;
 use super::*;
-use crate::Dialer;
+use crate::client::Dialer;
+use certificates::{Ca, Files};
 
 mod renewals;
 mod unusual;
 
 #[path = "../../tests/network/certificates.rs"]
 mod certificates;
-
-use certificates::{Ca, Files};
 
 const HOST: &str = "127.0.0.1";
 const LONG: Duration = Duration::from_secs(60);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use http::HeaderValue;
 
 use super::{SCHEME, TokenHolder};
-use crate::{Role, read_small_file};
+use crate::role::Role;
+use crate::small_file::read_small_file;
 
 /// A shorter token could be guessed.
 const MIN_CHARACTERS: usize = 20;

@@ -12,9 +12,9 @@ use openraft_engine::{
     TimeoutNowRequest, VoteReply, VoteRequest,
 };
 
-use super::peer_stream::{PeerStream, StreamEnd};
-use crate::frame::{Frame, Kind};
+use super::{PeerStream, StreamEnd};
 use crate::wire;
+use crate::wire::frame::{Frame, Kind};
 
 /// An answer of any kind.
 enum Answer<NID: NodeId> {

@@ -3,8 +3,9 @@
 use openraft_adapters::Identity;
 use openraft_engine::{ClusterVersion, NodeId, Replica};
 
-use crate::frame::{Frame, Kind};
-use crate::wire::{self, FIRST_GROUP, Hello, HelloReply, PayloadError, WIRE_VERSION};
+use super::frame::{Frame, Kind};
+use super::{FIRST_GROUP, Hello, HelloReply, PayloadError, WIRE_VERSION};
+use crate::wire;
 
 /// Why a peer is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +150,7 @@ mod tests {
     use serde::Serialize;
 
     use super::*;
-    use crate::frame::FrameDecoder;
+    use crate::wire::frame::FrameDecoder;
 
     fn replica(node_id: u64, store: u128) -> Replica<u64> {
         Replica { node_id, store_id: StoreId(store) }

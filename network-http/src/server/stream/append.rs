@@ -7,9 +7,9 @@ use openraft_adapters::{RaftTypeConfig, ServerError};
 use openraft_engine::AppendReply;
 
 use super::in_order::InOrder;
-use super::peer_stream::{PeerStream, StreamEnd};
-use crate::frame::{Frame, Kind};
+use super::{PeerStream, StreamEnd};
 use crate::wire;
+use crate::wire::frame::{Frame, Kind};
 
 type Answering<NID> = BoxFuture<'static, Result<AppendReply<NID>, ServerError>>;
 

@@ -1,5 +1,10 @@
 //! One stream of a peer: the handshake, and then the messages of its lane, until one side ends it.
 
+mod append;
+mod control;
+mod in_order;
+mod snapshot;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +16,13 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::connection::Origin;
-use super::{Node, Phase, RaftSlot, Refusals, append, control, reached, snapshot};
+use super::cores::RaftSlot;
+use super::origin::Origin;
+use super::shared::{Node, Phase, Refusals, reached};
 use crate::body::{FrameBody, FrameReader, Piece, ReadFrameError};
-use crate::frame::{Frame, Kind};
-use crate::handshake::{self, Refusal};
 use crate::options::{MAX_SMALL_FRAME_BYTES, MAX_SNAPSHOT_FRAME_BYTES};
+use crate::wire::frame::{Frame, Kind};
+use crate::wire::handshake::{self, Refusal};
 use crate::wire::{self, HelloReply, PayloadError, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
 
 /// How many answers may wait to be sent before no more requests are read.

@@ -1,22 +1,25 @@
 //! `Requests`: decides in which task each request of an HTTP/2 connection runs.
 //!
-//! Short requests cost least in the [task of their connection](super::one_task). But a handler that computes or blocks for long
+//! Short requests cost least in the [task of their connection](one_task). But a handler that computes or blocks for long
 //! would delay all others there. So each request gets a task of its own, until the handlers of this connection have shown that they
 //! are short, and again after they have taken long.
 //!
 //! The stream of a peer is the first request of its connection, and so has its own task. It needs one: it lets the tasks of other
 //! groups run before it sends, so that their messages go together.
 
+pub(super) mod one_task;
+
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
 use hyper::rt::Executor;
 use openraft_adapters::Tuning;
 
-use super::one_task::OneTask;
+use one_task::OneTask;
 
 /// How long a short request occupies a thread at most, on average. The time in which it waits does not count.
 const SHORT_US: u32 = 100;

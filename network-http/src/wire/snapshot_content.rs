@@ -1,8 +1,9 @@
 //! Checks the content of a snapshot as it arrives: that its frames come in order, and that it is complete and
 //! unchanged. Without I/O.
 
-use crate::frame::{Frame, Kind};
-use crate::wire::{self, SnapshotEnd, SnapshotReady};
+use super::frame::{Frame, Kind};
+use super::{SnapshotEnd, SnapshotReady};
+use crate::wire;
 
 /// How much of the content has arrived, with its checksum.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use openraft_adapters::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{Hello, WireError};
+use super::{Hello, WireError};
 
 /// The request: who asks, and for what.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,7 @@
 //! Sends frames as the body of an HTTP message, and reads frames from such a body.
 
+pub(crate) mod fair_queue;
+
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,10 +14,10 @@ use openraft_adapters::Tuning;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::frame::{Frame, FrameDecoder, FrameError};
 use crate::traffic::Counters;
-use crate::turns::{Message, Turns};
 use crate::wire::StreamKind;
+use crate::wire::frame::{Frame, FrameDecoder, FrameError};
+use fair_queue::{Message, Turns};
 
 /// Pieces smaller than this are joined with the small pieces after them, so that many small messages need only one
 /// write.

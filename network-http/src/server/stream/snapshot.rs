@@ -9,10 +9,10 @@ use openraft_adapters::{RaftTypeConfig, ServerError, SnapshotHeaderOf, StorageEr
 use openraft_engine::HumanTime;
 use tokio::time::timeout;
 
-use super::intake::{Arrived, Intake, Turn};
-use super::peer_stream::{PeerStream, StreamEnd};
-use crate::frame::{Frame, Kind};
-use crate::snapshot_content::Part;
+use super::{PeerStream, StreamEnd};
+use crate::server::intake::{Arrived, Intake, Turn};
+use crate::wire::frame::{Frame, Kind};
+use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
 /// Serves the stream until it ends. Each frame must arrive `within` this time after the one before was handled.

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::T;
-use crate::frame::{self, Frame, FrameDecoder, Kind};
+use crate::wire::frame::{self, Frame, FrameDecoder, Kind};
 use crate::wire::{self, FIRST_GROUP, Hello, HelloReply, SnapshotEnd, WireError};
 
 const ABOUT: &str = "What release 0.1.0 sent between nodes: version 4 of the wire format.

@@ -1,17 +1,27 @@
-//! The payloads of the frames: the engine's messages, encoded with postcard, and a few types of this crate.
+//! What nodes send to each other, without I/O.
+//!
+//! - this file: paths, headers, and the payloads of the frames, which are encoded with postcard.
+//! - [`frame`]: the format of a message on a stream, and its decoder.
+//! - `handshake`: which nodes may exchange messages.
+//! - `addressing`: for whom a question about a group is meant.
+//! - `repair`: how a node asks for what is damaged on its own disk.
+//! - `snapshot_content`: which frames make a snapshot.
+
+pub(crate) mod addressing;
+pub mod frame;
+pub(crate) mod handshake;
+pub(crate) mod repair;
+pub(crate) mod snapshot_content;
 
 use bytes::Bytes;
 use http::HeaderMap;
-use openraft_adapters::{
-    AppendEntriesRequest, EntryBatch, EntryRange, NetworkError, RaftTypeConfig, ServerError, codec,
-};
+use openraft_adapters::{AppendEntriesRequest, EntryBatch, EntryRange, RaftTypeConfig, ServerError, codec};
 use openraft_engine::{AppendHeader, ClusterId, ClusterVersion, Replica};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::frame::{self, Frame, Kind};
 use crate::options::MAX_SMALL_FRAME_BYTES;
-use crate::traffic::Counters;
+use frame::{Frame, Kind};
 
 /// The version of the frames between peers. Every node states it first. Release 0.1.0 refuses any other version, so
 /// this number does not change for later additions. Instead, a node says in a header (`x-raft-cluster-version-known`)
@@ -133,27 +143,6 @@ impl From<ServerError> for WireError {
             ServerError::Refused(reason) => Self::Refused(reason),
             // The wire format has no variant for this error, so it is sent as text.
             other => Self::Refused(other.to_string()),
-        }
-    }
-}
-
-impl WireError {
-    /// The same for the caller that waits for the answer of `target`. It is counted as a refusal.
-    pub(crate) fn into_network_error(self, target: &str, counters: &Counters) -> NetworkError {
-        match self {
-            Self::Overloaded => {
-                let reason = "it has more messages waiting than it accepts";
-                counters.refused(reason);
-                NetworkError::unreachable_because(target, reason)
-            }
-            Self::Stopped(reason) => {
-                counters.refused("it has stopped");
-                NetworkError::unreachable_because(target, format!("it has stopped: {reason}"))
-            }
-            Self::Refused(reason) => {
-                counters.refused(&reason);
-                NetworkError::Refused { target: target.to_owned(), reason }
-            }
         }
     }
 }

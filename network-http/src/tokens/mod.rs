@@ -4,11 +4,10 @@ mod file;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
+use std::{fmt, io};
 
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderValue};
@@ -16,7 +15,8 @@ use subtle::ConstantTimeEq;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::{Role, lock};
+use crate::lock;
+use crate::role::Role;
 use file::Line;
 
 /// What comes before the token in the header. Its case does not matter (RFC 9110, 11.1).

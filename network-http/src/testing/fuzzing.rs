@@ -17,13 +17,12 @@ use openraft_engine::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::frame::{self, Frame, FrameDecoder, FrameError, Kind};
-use crate::handshake;
-use crate::repair::{self, RepairRequest, Wanted};
-use crate::snapshot_content::{Part, SnapshotContent};
 use crate::tls::Validity;
+use crate::wire::frame::{self, Frame, FrameDecoder, FrameError, Kind};
+use crate::wire::repair::{self, RepairRequest, Wanted};
+use crate::wire::snapshot_content::{Part, SnapshotContent};
 use crate::wire::{
-    self, FIRST_GROUP, Hello, HelloReply, SnapshotEnd, SnapshotReady, WIRE_VERSION, WireError,
+    self, FIRST_GROUP, Hello, HelloReply, SnapshotEnd, SnapshotReady, WIRE_VERSION, WireError, handshake,
 };
 
 /// The decoders of this crate.

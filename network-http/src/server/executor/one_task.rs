@@ -21,12 +21,12 @@ const MAX_POLLS: usize = 16;
 
 /// Adds futures to one task. Clones add to the same task.
 #[derive(Clone)]
-pub(super) struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+pub(crate) struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl OneTask {
     /// Returns the handle, and the future that polls everything which is added. It ends when all that has ended and all handles
     /// were dropped. A panic ends only the future that has panicked.
-    pub(super) fn new() -> (Self, BoxFuture<'static, ()>) {
+    pub(crate) fn new() -> (Self, BoxFuture<'static, ()>) {
         let (sender, mut added) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         let all = stream::poll_fn(move |context| added.poll_recv(context))
             .for_each_concurrent(None, |future| AssertUnwindSafe(future).catch_unwind().map(drop));
@@ -34,7 +34,7 @@ impl OneTask {
     }
 
     /// Adds a future. If the task was aborted, the future is dropped.
-    pub(super) fn add(&self, future: BoxFuture<'static, ()>) {
+    pub(crate) fn add(&self, future: BoxFuture<'static, ()>) {
         let _ = self.0.send(future);
     }
 }

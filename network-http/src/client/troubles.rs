@@ -1,0 +1,49 @@
+//! `Troubles`: the peers with which this node cannot exchange messages.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use openraft_adapters::NetworkError;
+use openraft_engine::NodeId;
+
+use super::outage::Outage;
+use crate::lock;
+
+pub(super) type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>;
+
+/// For an operator: the peers that this node cannot reach, or that refuse its messages. This value does not keep the
+/// network's connections open.
+#[derive(Clone)]
+pub struct Troubles<NID>(pub(super) Outages<NID>);
+
+impl<NID: NodeId> Troubles<NID> {
+    /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them, each with
+    /// the reason. Only peers that the core uses are listed.
+    pub fn list(&self) -> BTreeMap<NID, NetworkError> {
+        let outages = lock(&self.0);
+        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble()?))).collect()
+    }
+
+    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
+    pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
+        let outages = lock(&self.0);
+        outages
+            .iter()
+            .filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble_of(group)?)))
+            .collect()
+    }
+
+    /// The approximate time for a message to each peer and its answer.
+    pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
+        let outages = lock(&self.0);
+        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.round_trip()?))).collect()
+    }
+}
+
+impl<NID: NodeId> fmt::Debug for Troubles<NID> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Troubles").field(&self.list()).finish()
+    }
+}

@@ -1,0 +1,59 @@
+//! `Origin`: the connection on which a request has come.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use http::header::{CONNECTION, HeaderValue};
+use http::{Response, Version};
+use openraft_engine::NodeId;
+use tokio::sync::{Notify, mpsc};
+
+use super::places::ConnectionPlace;
+use super::visitor::Visitor;
+use crate::lock;
+use crate::tls::{InPlainText, Shown};
+use crate::wire::handshake::Refusal;
+
+/// What the requests of a connection need to know about it.
+pub(super) struct Origin {
+    /// The address of the other end.
+    pub(super) remote: SocketAddr,
+    /// Held while the connection serves clients: when the server stops, it waits for them. A peer's connection drops
+    /// it, so that the stop does not wait for peers.
+    pub(super) busy: Mutex<Option<mpsc::Sender<()>>>,
+    pub(super) place: Arc<ConnectionPlace>,
+    /// Tells a connection of HTTP/2 to end after its present requests.
+    pub(super) refused: Notify,
+    /// The certificate of the other end; `None` if it has shown none.
+    pub(super) shown: Option<Shown>,
+    pub(super) visitor: Visitor,
+    /// Set by the first request without a certificate that is no probe.
+    pub(super) in_plain_text: OnceLock<InPlainText>,
+}
+
+impl Origin {
+    /// Notes that this is the connection of a peer, which has passed the handshake.
+    pub(super) fn belongs_to_peer(&self) {
+        lock(&self.busy).take();
+        self.place.is_for_peer();
+    }
+
+    /// Ends the connection after `response`, which answers a request in this version of HTTP.
+    pub(super) fn end_after<B>(&self, version: Version, response: &mut Response<B>) {
+        if version < Version::HTTP_2 {
+            // Without this, the client might send its next request on a connection that closes.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            self.refused.notify_one();
+        }
+    }
+
+    /// Checks that the certificate of the other end is that of `node_id`, if nodes are bound to theirs.
+    ///
+    /// # Errors
+    /// The refusal to send, if it is not.
+    pub(super) fn judge_certificate(&self, node_id: impl NodeId, cluster: &str) -> Result<(), Refusal> {
+        let Some(shown) = &self.shown else { return Ok(()) };
+        shown.is_of_node("your", &node_id, cluster).map_err(|reason| Refusal { reason, lasting: true })
+    }
+}

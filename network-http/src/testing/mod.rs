@@ -1,0 +1,5 @@
+//! Code that only tests use.
+
+pub mod fuzzing;
+#[cfg(test)]
+mod golden;
