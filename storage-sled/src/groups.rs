@@ -8,8 +8,9 @@ use openraft_adapters::{
     GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError,
 };
 
-use crate::format;
-use crate::store::{SledStore, draw_id};
+use crate::db::format;
+use crate::directory::id::draw_id;
+use crate::store::SledStore;
 
 #[async_trait]
 impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {

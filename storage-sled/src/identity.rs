@@ -5,15 +5,14 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Mutex;
 
-use async_trait::async_trait;
 use openraft_adapters::engine::{ClusterId, Replica};
-use openraft_adapters::{Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError};
+use openraft_adapters::{Identity, RaftTypeConfig, ReplicaOf, StorageError};
 use openraft_log_store::system::locked;
 
-use crate::error::OpenError;
-use crate::format;
-use crate::marker::{Marker, Stage};
-use crate::store::SledStore;
+use crate::db::format;
+use crate::db::shared::SharedStore;
+use crate::directory::error::OpenError;
+use crate::directory::marker::{Marker, Stage};
 
 /// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a second
 /// caller cannot record another value, even if the first caller did not wait until its value was durable. But callers
@@ -79,23 +78,20 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             peers: Mutex::new(peers),
         })
     }
-}
 
-fn damaged(dir: &Path, cause: &dyn Display) -> OpenError {
-    OpenError::damaged(dir, format!("its identity: {cause}"))
-}
-
-#[async_trait]
-impl<C: RaftTypeConfig> IdentityStore<C> for SledStore<C> {
-    fn identity(&self) -> Identity<C::NodeId> {
-        let cluster_id = locked(&self.identity.cluster_id).as_ref().filter(|r| r.durable).map(|r| r.value);
-        Identity { cluster_id, ..self.identity.base.clone() }
+    pub(crate) fn identity(&self) -> Identity<C::NodeId> {
+        let cluster_id = locked(&self.cluster_id).as_ref().filter(|r| r.durable).map(|r| r.value);
+        Identity { cluster_id, ..self.base.clone() }
     }
 
-    async fn record_peer(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
-        let queue = &self.handle.shared.queue;
+    pub(crate) async fn record_peer(
+        &self,
+        shared: &SharedStore,
+        peer: ReplicaOf<C>,
+    ) -> Result<ReplicaOf<C>, StorageError> {
+        let queue = &shared.queue;
         let (recorded, pending) = {
-            let mut peers = locked(&self.identity.peers);
+            let mut peers = locked(&self.peers);
             match peers.get(&peer.node_id) {
                 Some(first) if first.durable => return Ok(first.value),
                 // Writes become durable in order. So when this empty write is durable, the earlier record is too.
@@ -109,20 +105,24 @@ impl<C: RaftTypeConfig> IdentityStore<C> for SledStore<C> {
             }
         };
         pending.wait().await?;
-        if let Some(first) = locked(&self.identity.peers).get_mut(&peer.node_id) {
+        if let Some(first) = locked(&self.peers).get_mut(&peer.node_id) {
             first.durable = true;
         }
         Ok(recorded)
     }
 
-    async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
-        let queue = &self.handle.shared.queue;
+    pub(crate) async fn record_cluster(
+        &self,
+        shared: &SharedStore,
+        cluster_id: ClusterId,
+    ) -> Result<(), StorageError> {
+        let queue = &shared.queue;
         let pending = {
-            let mut recorded = locked(&self.identity.cluster_id);
+            let mut recorded = locked(&self.cluster_id);
             match recorded.as_ref() {
                 Some(first) if first.value != cluster_id => {
                     return Err(StorageError::message(
-                        format!("recording cluster {cluster_id} in {}", self.dir().display()),
+                        format!("recording cluster {cluster_id} in {}", shared.dir.display()),
                         format!("the directory belongs to cluster {}", first.value),
                     ));
                 }
@@ -130,16 +130,20 @@ impl<C: RaftTypeConfig> IdentityStore<C> for SledStore<C> {
                 Some(_) => queue.submit_keys(Vec::new()),
                 None => {
                     *recorded = Some(Recorded { value: cluster_id, durable: false });
-                    let identity = Identity { cluster_id: Some(cluster_id), ..self.identity.base.clone() };
+                    let identity = Identity { cluster_id: Some(cluster_id), ..self.base.clone() };
                     let value = format::seal_value(format::IDENTITY, &identity);
                     queue.submit_keys(vec![(format::IDENTITY.to_vec(), Some(value))])
                 }
             }
         };
         pending.wait().await?;
-        if let Some(recorded) = locked(&self.identity.cluster_id).as_mut() {
+        if let Some(recorded) = locked(&self.cluster_id).as_mut() {
             recorded.durable = true;
         }
         Ok(())
     }
+}
+
+fn damaged(dir: &Path, cause: &dyn Display) -> OpenError {
+    OpenError::damaged(dir, format!("its identity: {cause}"))
 }

@@ -8,24 +8,16 @@
 //!
 //! # Layout
 //!
-//! - [`SledStore`]: opens a directory, and implements [`IdentityStore`](openraft_adapters::IdentityStore).
-//! - [`SledLog`]: the log of one group, a [`RaftLogStorage`](openraft_adapters::RaftLogStorage).
-//! - [`SledSnapshots`]: the snapshots of one group, for state machines.
-//! - `opening`: the steps of an opening, also on a full disk and for readers. `losses`: what it compares.
-//! - `marker`: a text file that describes the directory. It is read before sled opens any file.
-//! - `lock`: keeps other processes away, and says which one has the directory.
-//! - `files`: the names of a store's files. `owner`: whose they are. `aside`: moves them into a subdirectory.
-//! - `disk`: changes of files as a trait, and the real ones.
-//! - `database`: sled, in place or from a copy.
-//! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is behind.
-//! - `recovery`: turns the directory of one node into a new cluster. `salvage`: what takes the place of a lost database.
+//! - `store`: [`SledStore`]. `opening` makes one from a directory, and a `handle` keeps it open.
+//! - `identity`: node, cluster and peers, for [`IdentityStore`](openraft_adapters::IdentityStore).
 //! - `groups`: what is stored of each group of a node that has several, a [`GroupStore`](openraft_adapters::GroupStore).
-//! - `logs`: opens the segments, and moves the logs of earlier releases into them.
-//! - `snapshot_dir`, `snapshot_file`: the files of the snapshots, and their format. `snapshot_io` writes and reads them.
-//! - `going_back`: makes a directory ready for an earlier release.
-//! - `old_logs`, `record`, `old_snapshots`: how release 0.1.0 keeps logs and snapshots in sled. `old_data`: what remains of them.
-//! - `format`: keys, and values with checksums.
-//! - `queue`, `writer`: the queue of writes to sled, and the thread that carries them out.
+//! - `log`: [`SledLog`], the log of one group. `segments`: opens the files that hold the logs of all groups.
+//! - `snapshot`: [`SledSnapshots`], the snapshots of one group, and their files.
+//! - `db`: sled, and the thread that writes to it.
+//! - `directory`: the names of the files, the marker, the lock, and the disk.
+//! - `recovery`: turns the directory of one node into a new cluster.
+//! - `legacy`: the formats of earlier releases, both ways.
+//! - `testing`: code that only tests use.
 //!
 //! `docs/storage-sled.md` describes sled's system calls, and explains the sizes.
 
@@ -33,56 +25,28 @@
 // numbers, and reads on tokio's blocking threads.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod aside;
-#[cfg(test)]
-mod cuts;
-mod database;
-mod disk;
-mod error;
-mod evidence;
-#[cfg(test)]
-mod file_cuts;
-mod files;
-mod format;
-#[doc(hidden)]
-pub mod fuzzing;
-mod going_back;
-#[cfg(test)]
-mod golden;
+mod db;
+mod directory;
 mod groups;
+mod handle;
 mod identity;
-mod lock;
+mod legacy;
 mod log;
-mod logs;
-mod losses;
-mod marker;
-mod metrics;
-mod old_data;
-mod old_logs;
-mod old_snapshots;
 mod opening;
-mod owner;
-mod queue;
-mod record;
 mod recovery;
-mod salvage;
-mod shared;
+mod segments;
 mod snapshot;
-mod snapshot_dir;
-mod snapshot_file;
-mod snapshot_io;
 mod store;
-mod tally;
-#[cfg(test)]
-mod test_disk;
-mod writer;
+mod testing;
 
-pub use aside::set_aside;
-pub use error::OpenError;
-pub use going_back::{GoBackError, Release};
+pub use db::metrics::SledMetrics;
+pub use directory::aside::set_aside;
+pub use directory::error::OpenError;
+pub use legacy::going_back::{GoBackError, Release};
 pub use log::SledLog;
-pub use metrics::SledMetrics;
+pub use opening::SledOptions;
 pub use openraft_log_store::LogMetrics;
-pub use snapshot::SledSnapshots;
-pub use snapshot_io::SnapshotWriter;
-pub use store::{SledOptions, SledStore};
+pub use snapshot::{SledSnapshots, SnapshotWriter};
+pub use store::SledStore;
+#[doc(hidden)]
+pub use testing::fuzzing;

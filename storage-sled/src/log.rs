@@ -12,8 +12,8 @@ use openraft_adapters::{
 };
 use openraft_log_store::GroupLog;
 
-use crate::queue::{Submission, Work};
-use crate::store::Handle;
+use crate::db::queue::{Submission, Work};
+use crate::handle::Handle;
 
 /// The durable log of one group, returned by [`SledStore::log`](crate::SledStore::log). The store stays open as long as
 /// this value exists.

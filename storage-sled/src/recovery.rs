@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_adapters::engine::{
     ClusterId, LeaderId, LogId, LogIdOptionExt, Member, Membership, StoreId, Vote,
 };
-use openraft_adapters::flushed;
 use openraft_adapters::{
     Entry, EntryPayload, EntryRange, GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, LogState,
-    RaftTypeConfig, ReplicaOf, StorageError, StoredMembershipOf,
+    RaftTypeConfig, ReplicaOf, StorageError, StoredMembershipOf, flushed,
 };
 use openraft_log_store::system::blocking;
 
-use crate::format;
-use crate::marker::{NextIdentity, Stage};
-use crate::store::{SledStore, draw_id};
+use crate::db::format;
+use crate::directory::id::draw_id;
+use crate::directory::marker::{NextIdentity, Stage};
+use crate::store::SledStore;
 
 /// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the installation of the
 /// snapshot and the purge that follows it. The terms do not show this: the log may end with entries of a later leader (paper, figure 8).

@@ -1,0 +1,155 @@
+//! `Database`: sled, opened in the store's directory or from a copy of its files.
+//!
+//! sled writes whenever it opens: it overwrites the rest of its newest segment, and stores its page table. So a directory that
+//! must not change, or has no room, is read from a copy.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+
+use openraft_log_store::system::forget_cached;
+
+use crate::directory::disk::{Disk, DiskFile};
+use crate::directory::error::OpenError;
+use crate::directory::files;
+use crate::directory::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
+use crate::directory::names::{self, BLOBS, CONF, DB};
+
+/// The sizes with which sled is opened, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    pub(crate) cache_bytes: u64,
+    pub(crate) segment_bytes: usize,
+}
+
+pub(crate) struct Database {
+    dir: PathBuf,
+    /// `None` only while this value is being dropped.
+    db: Option<sled::Db>,
+    /// Another descriptor of sled's file, for the barrier. `None` for a copy.
+    barrier: Option<Box<dyn DiskFile>>,
+}
+
+impl Database {
+    /// Opens the database in `dir`, which this process has locked.
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
+        files::remove(dir, names::is_half_written)?;
+        let db = Some(open_sled(dir, dir, sizes)?);
+        let mut database = Self { dir: dir.to_owned(), db, barrier: None };
+        let barrier = disk.open(&dir.join(DB)).map_err(|e| OpenError::io(dir, "opening sled's file", e))?;
+        database.barrier = Some(barrier);
+        // sled does not sync its settings and the directory's entries.
+        let synced = disk.open(&dir.join(CONF)).and_then(|conf| {
+            conf.sync_all()?;
+            disk.sync_dir(&dir.join(BLOBS))?;
+            disk.sync_dir(dir)
+        });
+        synced.map_err(|e| OpenError::io(dir, "syncing it", e))?;
+        Ok(database)
+    }
+
+    /// Opens a private copy of the database in `dir`. The copy loses its name at once, so that a killed process leaves none
+    /// behind: sled needs only the file that it has open.
+    pub(crate) fn open_copy(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
+        let failed = |e| OpenError::io(dir, "copying its database", e);
+        let wanted = |name: &str| names::is_of_sled(name) && !names::is_half_written(name);
+        let paths = files::list(dir, wanted).map_err(failed)?;
+        let bytes: u64 = paths.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+        let copy = files::temporary(dir, bytes + 2 * sizes.segment_bytes as u64)?;
+        for path in paths {
+            let to = copy.path().join(path.file_name().unwrap_or_default());
+            let copied = File::open(path).and_then(|mut from| io::copy(&mut from, &mut File::create(to)?));
+            copied.map_err(failed)?;
+        }
+        Ok(Self { dir: dir.to_owned(), db: Some(open_sled(dir, copy.path(), sizes)?), barrier: None })
+    }
+
+    /// Opens a private, empty database for the store in `dir`. It counts as a copy.
+    pub(crate) fn open_empty(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
+        let place = files::temporary(dir, 2 * sizes.segment_bytes as u64)?;
+        Ok(Self { dir: dir.to_owned(), db: Some(open_sled(dir, place.path(), sizes)?), barrier: None })
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        self.barrier.is_none()
+    }
+
+    /// The barrier: when this returns, everything that sled has flushed survives a power failure.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.barrier.as_ref().ok_or_else(|| io::Error::other("only a copy of it is open"))?.sync_data()
+    }
+}
+
+impl Deref for Database {
+    type Target = sled::Db;
+
+    fn deref(&self) -> &sled::Db {
+        self.db.as_ref().expect("sled is closed only when its `Database` is dropped")
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // sled syncs again when it is dropped, and panics if that fails. This can happen after a failed barrier.
+        // Nothing depends on this sync, and the callers already have the error of the barrier.
+        let db = self.db.take();
+        if catch_unwind(AssertUnwindSafe(|| drop(db))).is_err() {
+            tracing::error!(dir = %self.dir.display(), "sled panicked while it was closed");
+        }
+    }
+}
+
+/// Opens sled in `place`, for the store in `dir`.
+fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenError> {
+    let config = sled::Config::new()
+        .path(place)
+        .cache_capacity(sizes.cache_bytes)
+        .segment_size(sizes.segment_bytes)
+        // Our writer flushes after each batch, so sled's background flusher is not needed.
+        .flush_every_ms(None)
+        .print_profile_on_drop(false);
+    let mut tries = WIND_UP_TRIES;
+    loop {
+        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they close an
+        // earlier handle.
+        match catch_unwind(AssertUnwindSafe(|| config.open())) {
+            Ok(Ok(db)) => return Ok(db),
+            Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
+                if tries == 0 {
+                    return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });
+                }
+                tries -= 1;
+                std::thread::sleep(WIND_UP_PAUSE);
+            }
+            // sled reports a file that ends too early as an error of the system.
+            Ok(Err(sled::Error::Io(e))) if e.kind() != io::ErrorKind::UnexpectedEof => {
+                return Err(OpenError::io(dir, "opening its database", e));
+            }
+            Ok(Err(e)) => return Err(OpenError::damaged(dir, format!("its database: {e}"))),
+            Err(_) => return Err(OpenError::damaged(dir, "sled panicked while it opened its database")),
+        }
+    }
+}
+
+/// Refuses a store whose database is gone or empty: sled would begin a new one.
+pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
+    match fs::metadata(dir.join(DB)) {
+        Ok(file) if file.len() > 0 => Ok(()),
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(OpenError::io(dir, "finding its database", e)),
+        _ => Err(OpenError::damaged(dir, format!("its identity: the file {DB} is empty or gone"))),
+    }
+}
+
+/// Makes the next reads of the store's files ask the device, and reads sled's log once. If a read fails while sled opens it,
+/// sled takes the whole segment for an unfinished write and overwrites it, with all values in it.
+pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
+    let forget =
+        |path: &PathBuf| if path.is_file() { forget_cached(&File::open(path)?, path) } else { Ok(()) };
+    let forgotten = files::of_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
+    forgotten.map_err(|e| OpenError::io(dir, "writing what an earlier process left", e))?;
+    let read = File::open(dir.join(DB)).and_then(|mut db| io::copy(&mut db, &mut io::sink()));
+    let action = "reading its database (if the disk has failed before, mount it again)";
+    read.map(drop).map_err(|e| OpenError::io(dir, action, e))
+}

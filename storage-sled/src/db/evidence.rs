@@ -1,0 +1,111 @@
+//! The evidence of how far sled's log has come: a file beside it with the number of batches that are durable.
+//!
+//! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So the number is
+//! never ahead of a sound database, whenever the power fails, and never behind what a caller was told.
+//!
+//! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins with the number (8
+//! bytes, little-endian), sealed like a value of sled.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use openraft_log_store::system::read_at;
+
+use super::format::{self, SEAL_BYTES};
+use crate::directory::disk::{Disk, DiskFile};
+use crate::directory::names::EVIDENCE;
+
+const BLOCK: u64 = 4096;
+
+pub(crate) struct Evidence {
+    file: Box<dyn DiskFile>,
+    latest: Latest,
+}
+
+/// The greatest number in the file, and the block that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Latest {
+    pub(crate) batches: u64,
+    block: u64,
+}
+
+fn encode(batches: u64) -> Vec<u8> {
+    let mut block = format::seal(EVIDENCE.as_bytes(), &[&batches.to_le_bytes()]);
+    block.resize(BLOCK as usize, 0);
+    block
+}
+
+/// What the evidence in `dir` says; `None` if it is missing, or neither block can be read.
+pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
+    let file = match File::open(dir.join(EVIDENCE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let of_block = |block: u64| {
+        let mut sealed = [0; SEAL_BYTES + 8];
+        read_at(&file, &mut sealed, block * BLOCK).ok()?;
+        let number = format::unseal(EVIDENCE.as_bytes(), &sealed).ok()?;
+        Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
+    };
+    Ok(of_block(0).max(of_block(1)))
+}
+
+impl Evidence {
+    /// Replaces the file. This is durable when it returns, but not atomic: nothing may depend on the old file.
+    pub(crate) fn create(disk: &dyn Disk, dir: &Path, batches: u64) -> io::Result<Self> {
+        let mut file = disk.create(&dir.join(EVIDENCE), None)?;
+        file.write_at(&encode(batches).repeat(2), 0)?;
+        file.sync_all()?;
+        disk.sync_dir(dir)?;
+        Ok(Self { file, latest: Latest { batches, block: 1 } })
+    }
+
+    /// Continues the file in which [`read`] has found `latest`.
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path, latest: Latest) -> io::Result<Self> {
+        Ok(Self { file: disk.open(&dir.join(EVIDENCE))?, latest })
+    }
+
+    /// Records that so many batches are durable. The record is durable when this returns.
+    pub(crate) fn record(&mut self, batches: u64) -> io::Result<()> {
+        if batches > self.latest.batches {
+            let block = 1 - self.latest.block;
+            self.file.write_at(&encode(batches), block * BLOCK)?;
+            self.file.sync_data()?;
+            self.latest = Latest { batches, block };
+        }
+        Ok(())
+    }
+}
+
+/// Removes the file. It is durable when this returns.
+pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.remove(&dir.join(EVIDENCE))?;
+    disk.sync_dir(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::disk::System;
+
+    #[test]
+    fn a_changed_bit_costs_one_number_at_most_and_never_gives_a_greater_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut evidence = Evidence::create(&System, dir.path(), 1).unwrap();
+        (2..=6).for_each(|batches| evidence.record(batches).unwrap());
+        let whole = std::fs::read(dir.path().join(EVIDENCE)).unwrap();
+        let found = |bytes: &[u8]| {
+            std::fs::write(dir.path().join(EVIDENCE), bytes).unwrap();
+            read(dir.path()).unwrap().map(|latest| latest.batches)
+        };
+        for (at, left) in [(0, 5), (BLOCK as usize, 6)] {
+            for bit in 0..(SEAL_BYTES + 8) * 8 {
+                let mut bytes = whole.clone();
+                bytes[at + bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(found(&bytes), Some(left), "bit {bit} of the block at {at}");
+            }
+        }
+        assert_eq!([found(&whole), found(&whole[..5]), found(&[0; 8192])], [Some(6), None, None]);
+    }
+}

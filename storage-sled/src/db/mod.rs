@@ -1,0 +1,18 @@
+//! The sled database of a store, and the one thread that writes to it.
+//!
+//! - `database`: sled, in place or from a copy.
+//! - `format`: keys, and values with checksums.
+//! - `queue`, `writer`: the queue of writes, and the thread that carries them out. `metrics`: its counters.
+//! - `shared`: what the handles of a store share with that thread.
+//! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is behind.
+//! - `old_data`: what an upgrade has left in sled.
+
+pub(crate) mod database;
+pub(crate) mod evidence;
+pub(crate) mod format;
+pub(crate) mod metrics;
+pub(crate) mod old_data;
+pub(crate) mod queue;
+pub(crate) mod shared;
+pub(crate) mod tally;
+pub(crate) mod writer;

@@ -1,0 +1,146 @@
+//! The queue of writes for the writer. It also knows the first failure.
+
+use std::collections::VecDeque;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft_adapters::{IoFlushed, StorageError};
+use tokio::sync::oneshot;
+
+/// One key and its new value, or `None` to remove it.
+pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
+
+/// A write, by kind.
+pub(crate) enum Work {
+    /// Keys that are written atomically. Together they have at most [`Limits::batch_bytes`](crate::db::shared::Limits).
+    Keys(Vec<Write>),
+    /// Removes the logs and snapshots that an earlier release kept in sled, when there is nothing else to do.
+    RemoveOldData,
+}
+
+pub(crate) struct Submission {
+    pub(crate) work: Work,
+    pub(crate) flushed: Option<IoFlushed>,
+}
+
+impl Submission {
+    /// The approximate number of bytes that this writes to sled.
+    fn weight(&self) -> u64 {
+        match &self.work {
+            Work::Keys(writes) => {
+                writes.iter().map(|(k, v)| (k.len() + v.as_ref().map_or(0, Vec::len)) as u64).sum()
+            }
+            Work::RemoveOldData => 0,
+        }
+    }
+}
+
+/// A write that was submitted. [`wait`](Self::wait) returns when it is durable.
+pub(crate) struct Pending(oneshot::Receiver<Result<(), StorageError>>);
+
+impl Pending {
+    pub(crate) async fn wait(self) -> Result<(), StorageError> {
+        self.0.await.unwrap_or_else(|_| Err(StorageError::message("a write", "the store was closed")))
+    }
+}
+
+#[derive(Default)]
+struct QueueState {
+    items: VecDeque<Submission>,
+    failed: Option<StorageError>,
+    closed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    state: Mutex<QueueState>,
+    work: Condvar,
+}
+
+/// The result of [`Queue::take`].
+pub(crate) enum Taken {
+    Submissions(Vec<Submission>),
+    /// The queue is empty, so there is time to remove what is not needed.
+    Idle,
+    /// The last handle was dropped, and the queue is empty.
+    Closed,
+}
+
+impl Queue {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        // A poisoned lock can be used: no function in this file panics between two changes that belong together.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn submit(&self, submission: Submission) {
+        self.lock().items.push_back(submission);
+        self.work.notify_one();
+    }
+
+    /// Submits changes of keys, and waits until they are durable.
+    ///
+    /// If the future is dropped, the changes are still written.
+    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), StorageError> {
+        self.submit_keys(writes).wait().await
+    }
+
+    /// Submits changes of keys.
+    pub(crate) fn submit_keys(&self, writes: Vec<Write>) -> Pending {
+        let (sender, receiver) = oneshot::channel();
+        let flushed = IoFlushed::new(move |result| {
+            // Sending fails only if the caller no longer waits.
+            let _ = sender.send(result);
+        });
+        self.submit(Submission { work: Work::Keys(writes), flushed: Some(flushed) });
+        Pending(receiver)
+    }
+
+    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes` together. While
+    /// there are no writes, blocks; with `idle`, returns [`Taken::Idle`] instead.
+    pub(crate) fn take(&self, bytes: u64, count: usize, idle: bool) -> Taken {
+        let mut state = self.lock();
+        while state.items.is_empty() {
+            if state.closed {
+                return Taken::Closed;
+            }
+            if idle {
+                return Taken::Idle;
+            }
+            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        let (mut taken, mut total) = (Vec::new(), 0);
+        while taken.len() < count
+            && let Some(next) = state.items.front()
+        {
+            total += next.weight();
+            if total > bytes && !taken.is_empty() {
+                break;
+            }
+            taken.extend(state.items.pop_front());
+        }
+        Taken::Submissions(taken)
+    }
+
+    /// Notes that the store has failed and writes nothing more. Only the first cause is kept.
+    pub(crate) fn fail(&self, cause: &StorageError) {
+        self.lock().failed.get_or_insert_with(|| cause.clone());
+    }
+
+    /// Why the store writes nothing more; `None` if it works.
+    pub(crate) fn failure(&self) -> Option<StorageError> {
+        self.lock().failed.clone()
+    }
+
+    /// Waits for `time`, but not after [`close`](Self::close). Returns whether the queue is open.
+    pub(crate) fn pause(&self, time: Duration) -> bool {
+        let state = self.lock();
+        let paused = self.work.wait_timeout_while(state, time, |state| !state.closed);
+        !paused.unwrap_or_else(PoisonError::into_inner).0.closed
+    }
+
+    /// Tells the writer to end when the queue is empty.
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.work.notify_one();
+    }
+}

@@ -1,0 +1,188 @@
+//! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the queue.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use openraft_adapters::StorageError;
+use openraft_adapters::engine::ClusterVersion;
+use openraft_log_store::system::locked;
+use tempfile::TempDir;
+
+use super::database::Database;
+use super::format::SEAL_BYTES;
+use super::metrics::Counters;
+use super::queue::Queue;
+use crate::directory::disk::{self, Disk, SHORTAGE_PAUSE};
+use crate::directory::lock::Lock;
+use crate::directory::marker::Marker;
+use crate::directory::names::DB;
+
+/// Sizes that depend on sled's segment size.
+///
+/// If a page is larger than a quarter of a segment, sled moves it from its log into a file in `blobs/`, which it never
+/// syncs. So pages must stay smaller. A leaf of sled's tree has at most 17 items before it is split, and about 20 after
+/// a merge. With values of a 128th of a segment, the largest leaf has about an eighth of a segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The most bytes of content in one value.
+    pub(crate) part_bytes: usize,
+    /// When an atomic batch has this many bytes, it is written. Its last value may exceed this size. sled writes
+    /// several times as much to its log, because it also rewrites leaves that fill and split: at most a third of a
+    /// segment was seen.
+    pub(crate) batch_bytes: usize,
+    /// The most keys in one atomic batch.
+    pub(crate) batch_keys: usize,
+    /// When sled's log has grown by this many bytes since the last barrier, another barrier is needed.
+    pub(crate) barrier_bytes: u64,
+    /// sled's segment, in bytes.
+    pub(crate) segment_bytes: u64,
+}
+
+impl Limits {
+    pub(crate) fn of_segment(segment_size: usize) -> Self {
+        Self {
+            part_bytes: segment_size / 128 - SEAL_BYTES - 64,
+            batch_bytes: segment_size / 32,
+            batch_keys: 256,
+            barrier_bytes: segment_size as u64 / 8,
+            segment_bytes: segment_size as u64,
+        }
+    }
+
+    /// The room on the disk that must be left before anything is written: sled never recovers from an error of the disk. Between
+    /// two looks it writes a segment at most, and begins the next one.
+    pub(crate) fn room_needed(&self) -> u64 {
+        self.segment_bytes + 2 * self.barrier_bytes
+    }
+
+    /// A snapshot needs twice the room that other writes need: it fails before they have to wait.
+    pub(crate) fn room_for_snapshot(&self) -> u64 {
+        2 * self.room_needed()
+    }
+}
+
+/// Why a store takes no write for as long as it is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Frozen {
+    ReadOnly,
+    /// The disk lacks these bytes for the upgrade, so logs and snapshots are read from a temporary directory.
+    BeforeUpgrade {
+        needed: u64,
+    },
+}
+
+impl Frozen {
+    /// The error for a write to the store in `dir`.
+    pub(crate) fn refusal(self, dir: &Path) -> StorageError {
+        let reason = match self {
+            Self::ReadOnly => "it was opened only to be read".to_owned(),
+            Self::BeforeUpgrade { needed } => format!(
+                "it was opened without the room for its upgrade: start the node again when {} MiB are free",
+                needed.div_ceil(1 << 20)
+            ),
+        };
+        StorageError::message(format!("writing to {}", dir.display()), reason)
+    }
+}
+
+pub(crate) struct SharedStore {
+    pub(crate) dir: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) limits: Limits,
+    pub(crate) queue: Queue,
+    pub(crate) counters: Counters,
+    pub(crate) frozen: Option<Frozen>,
+    /// The marker of the directory, equal to the one in its file.
+    pub(crate) marker: Mutex<Marker>,
+    /// A store that was opened on a full disk has a copy here, until there is room.
+    pub(crate) database: Mutex<Arc<Database>>,
+    /// Holds the logs and snapshots of a frozen store whose directory does not have them in files.
+    pub(crate) _temporary: Option<TempDir>,
+    /// Released after the database was closed.
+    pub(crate) _lock: Lock,
+}
+
+impl SharedStore {
+    pub(crate) fn db(&self) -> Arc<Database> {
+        locked(&self.database).clone()
+    }
+
+    /// Fails if the store is frozen.
+    pub(crate) fn check_writable(&self) -> Result<(), StorageError> {
+        self.frozen.map_or(Ok(()), |frozen| Err(frozen.refusal(&self.dir)))
+    }
+
+    /// Must be called before anything is written that contains `version`. It changes the marker, so that releases which
+    /// do not know this version refuse to open the directory. The marker is durable when this returns.
+    pub(crate) fn prepare_for(&self, version: ClusterVersion) -> Result<(), StorageError> {
+        let Some(raised) = self.marker().raised_for(version) else { return Ok(()) };
+        let format = raised.format;
+        self.change_marker(|marker| *marker = raised)?;
+        tracing::info!(dir = %self.dir.display(), format, "earlier releases cannot open the store any more");
+        Ok(())
+    }
+
+    pub(crate) fn marker(&self) -> Marker {
+        locked(&self.marker).clone()
+    }
+
+    /// Changes the marker. The change is durable when this returns.
+    pub(crate) fn change_marker(&self, change: impl FnOnce(&mut Marker)) -> Result<(), StorageError> {
+        self.check_writable()?;
+        let mut marker = locked(&self.marker);
+        let mut changed = marker.clone();
+        change(&mut changed);
+        if changed != *marker {
+            let action = || format!("changing the marker of {}", self.dir.display());
+            changed.write(&*self.disk, &self.dir).map_err(|error| StorageError::new(action(), &error))?;
+            *marker = changed;
+        }
+        Ok(())
+    }
+
+    /// How many bytes sled has written to its log, as sled counts them. It never decreases. It is exact after a flush.
+    pub(crate) fn position(&self) -> u64 {
+        // This function of sled is public, but not documented. If another version of sled counts something else, the
+        // tests that count barriers, and the bytes between them, fail.
+        u64::try_from(self.db().context.pagecache.log.stable_offset()).unwrap_or(0)
+    }
+
+    /// The barrier: when this returns, everything that sled has flushed survives a power failure.
+    pub(crate) fn sync(&self) -> Result<(), StorageError> {
+        self.db().sync().map_err(|e| StorageError::new(format!("fdatasync of {}", self.file()), &e))
+    }
+
+    /// The room that is left on the disk, in bytes. Unlimited if the system does not say it.
+    pub(crate) fn room(&self) -> u64 {
+        disk::room(&self.dir)
+    }
+
+    /// Blocks until `room` says that the disk has `needed` bytes. It fails only if the store is closed meanwhile.
+    pub(crate) fn wait_for_room(&self, room: fn(&Path) -> u64, needed: u64) -> Result<(), StorageError> {
+        let mut told = false;
+        while room(&self.dir) < needed {
+            if !told {
+                tracing::error!(dir = %self.dir.display(), needed, "the disk has no room left: writing waits for it");
+                told = true;
+            }
+            if !self.queue.pause(SHORTAGE_PAUSE) {
+                let action = format!("writing to {}", self.file());
+                return Err(StorageError::message(action, "the disk has no room left"));
+            }
+        }
+        if told {
+            tracing::info!(dir = %self.dir.display(), "the disk has room again");
+        }
+        Ok(())
+    }
+
+    /// sled's file, for error messages.
+    pub(crate) fn file(&self) -> String {
+        self.dir.join(DB).display().to_string()
+    }
+
+    /// The error if `what` cannot be read because of `cause`.
+    pub(crate) fn read_failed(&self, what: impl std::fmt::Display, cause: impl ToString) -> StorageError {
+        StorageError::message(format!("reading {what} from {}", self.file()), cause)
+    }
+}

@@ -1,0 +1,289 @@
+//! The writer: the only thread that changes the database.
+//!
+//! It works in rounds. In each round, it takes the writes that wait, and passes them to sled in atomic batches. Then it
+//! calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`, and completes the writes in order.
+//!
+//! **At most one segment is written between two barriers.** sled depends on this after a power failure, in two ways.
+//! First, it overwrites a freed segment as soon as the segment with the moved data was synced, but only with sled's own
+//! sync, which is weaker than the barrier. Second, when sled recovers, it looks for incomplete writes only in the last
+//! segments, which it finds with the header of the newest one. So the writer divides a round into batches of a 32nd of
+//! a segment. After each batch it reads how much sled's log has grown. If this is more than an eighth of a segment, a
+//! barrier comes before the next batch. [`SledMetrics::log_bytes_between_barriers_max`](crate::SledMetrics) shows the
+//! greatest growth so far.
+//!
+//! **While the disk has little room, nothing is written.** sled never recovers from a write that finds none.
+//!
+//! **After a failure, nothing more is written,** because the system may treat a page that could not be written as
+//! clean, and then a second sync succeeds without writing it. All writes that wait, and all later ones, fail with the
+//! first cause.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use openraft_adapters::{IoFlushed, StorageError, panic_text};
+
+use super::evidence::{Evidence, Latest};
+use super::metrics::Counters;
+use super::queue::{Submission, Taken, Work, Write};
+use super::shared::{Frozen, Limits, SharedStore};
+use super::tally::Tally;
+use super::{format, old_data};
+use crate::directory::{disk, names};
+
+/// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for the last.
+const ROUND_BYTES: u64 = 2 << 20;
+const ROUND_SUBMISSIONS: usize = 4096;
+
+/// The keys that one atomic batch changes. A later change of a key replaces the earlier one.
+#[derive(Default)]
+struct WriteSet {
+    writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The size of all keys and values that were put or removed, also of those that were replaced later. Removed values
+    /// count too: to remove a value, sled rewrites as much of its tree as to insert it.
+    bytes: usize,
+}
+
+impl WriteSet {
+    fn add(&mut self, (key, value): Write, limits: &Limits) {
+        // What is removed is usually a record of a log or a chunk of a snapshot.
+        self.bytes += key.len() + value.as_ref().map_or(limits.part_bytes, Vec::len);
+        self.writes.insert(key, value);
+    }
+
+    fn is_full(&self, limits: &Limits) -> bool {
+        self.bytes >= limits.batch_bytes || self.writes.len() >= limits.batch_keys
+    }
+}
+
+pub(crate) struct Writer {
+    shared: Arc<SharedStore>,
+    set: WriteSet,
+    /// sled's count of log bytes at the last barrier.
+    barrier_at: u64,
+    /// There may be logs and snapshots in sled that are not needed any more.
+    old_data: bool,
+    /// The tally of all batches that were passed to sled.
+    tally: Tally,
+    evidence: Evidence,
+}
+
+impl Writer {
+    /// Makes everything in the database durable. This is always necessary: if an earlier process was killed, some of its data
+    /// may be only in the page cache, and from now on this data counts as stored.
+    ///
+    /// `latest` is the evidence with which the database agrees. Without it, tally and evidence begin anew with what the database holds.
+    pub(crate) fn open(shared: Arc<SharedStore>, latest: Option<Latest>) -> Result<Self, StorageError> {
+        let (db, disk, dir) = (shared.db(), &*shared.disk, &shared.dir);
+        let failed = |cause| StorageError::new(format!("writing to {}", shared.file()), &cause);
+        let tally = if latest.is_some() { Tally::stored(&db) } else { Tally::anew(&db) };
+        if latest.is_none() {
+            db.insert(format::TALLY, tally.sealed()).map_err(failed)?;
+        }
+        db.flush().map_err(failed)?;
+        shared.sync()?;
+        let evidence = match latest {
+            Some(latest) => Evidence::open(disk, dir, latest),
+            None => Evidence::create(disk, dir, tally.batches),
+        };
+        let evidence = evidence.map_err(|cause| evidence_failed(&shared, &cause))?;
+        let barrier_at = shared.position();
+        let mut writer =
+            Self { shared, set: WriteSet::default(), barrier_at, old_data: false, tally, evidence };
+        writer.record_evidence()?;
+        Ok(writer)
+    }
+
+    /// Runs until the store is closed.
+    pub(crate) fn run(mut self) {
+        loop {
+            match self.shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, self.old_data) {
+                Taken::Submissions(submissions) => self.guarded(submissions),
+                Taken::Idle => {
+                    // If this fails, the queue keeps the error, and the next round returns it.
+                    self.old_data = self.unless_failed(Self::remove_old_data).unwrap_or(false);
+                }
+                Taken::Closed => return,
+            }
+        }
+    }
+
+    /// Carries out one round. Every write is completed, with an error if the round fails or panics.
+    fn guarded(&mut self, submissions: Vec<Submission>) {
+        let count = submissions.len();
+        let mut completions = Vec::with_capacity(count);
+        let mut work = Vec::with_capacity(count);
+        for submission in submissions {
+            completions.extend(submission.flushed);
+            work.push(submission.work);
+        }
+        let result = self.unless_failed(|writer| writer.round(work));
+        completions.into_iter().for_each(|completion| complete(completion, result.clone()));
+    }
+
+    /// Carries out `step`, unless the store has failed before. If `step` fails or panics, the store has failed.
+    fn unless_failed<R>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<R, StorageError>,
+    ) -> Result<R, StorageError> {
+        if let Some(cause) = self.shared.queue.failure() {
+            return Err(cause);
+        }
+        // sled returns an error for most failures of the disk, but panics for some.
+        let result = catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(|panic| {
+            Err(StorageError::message(self.action(), format!("it panicked: {}", panic_text(&*panic))))
+        });
+        if let Err(cause) = &result {
+            fail(&self.shared, cause);
+        }
+        result
+    }
+
+    /// Carries out the writes of one round and makes them durable.
+    fn round(&mut self, work: Vec<Work>) -> Result<(), StorageError> {
+        let count = work.len();
+        for work in work {
+            match work {
+                Work::RemoveOldData => self.old_data = true,
+                Work::Keys(writes) => {
+                    if self.set.bytes > self.shared.limits.batch_bytes / 2 {
+                        self.finish_batch()?;
+                    }
+                    writes.into_iter().for_each(|write| self.set.add(write, &self.shared.limits));
+                    self.batch_if_full()?;
+                }
+            }
+        }
+        self.finish_batch()?;
+        self.barrier()?;
+        self.record_evidence()?;
+        let counters = &self.shared.counters;
+        Counters::add(&counters.submissions, count as u64);
+        Counters::add(&counters.rounds, 1);
+        Ok(())
+    }
+
+    /// Removes a part of the logs and snapshots that are still in sled. No caller waits for this, so it needs no barrier. Returns whether
+    /// there may be more.
+    fn remove_old_data(&mut self) -> Result<bool, StorageError> {
+        let removable = old_data::removable(&self.shared.db(), &self.shared.limits);
+        let keys = removable.map_err(|e| self.failed(&e))?;
+        let more = !keys.is_empty();
+        keys.into_iter().for_each(|write| self.set.add(write, &self.shared.limits));
+        self.finish_batch()?;
+        Ok(more)
+    }
+
+    fn batch_if_full(&mut self) -> Result<(), StorageError> {
+        if self.set.is_full(&self.shared.limits) { self.finish_batch() } else { Ok(()) }
+    }
+
+    /// Passes the changes in `set` to sled as one atomic batch.
+    fn finish_batch(&mut self) -> Result<(), StorageError> {
+        let set = mem::take(&mut self.set);
+        if set.writes.is_empty() {
+            return Ok(());
+        }
+        self.shared.wait_for_room(disk::room, self.shared.limits.room_needed())?;
+        let counters = &self.shared.counters;
+        Counters::add(&counters.batches, 1);
+        Counters::add(&counters.payload_bytes, set.bytes as u64);
+        let (writes, mut batch) = (Vec::from_iter(set.writes), sled::Batch::default());
+        if self.tally.count(&self.shared.db(), &writes).map_err(|e| self.failed(&e))? {
+            batch.insert(format::TALLY, self.tally.sealed());
+        }
+        for (key, value) in writes {
+            match value {
+                Some(value) => batch.insert(key, value),
+                None => batch.remove(key),
+            }
+        }
+        self.shared.db().apply_batch(batch).map_err(|e| self.failed(&e))?;
+        self.flush()?;
+        if self.shared.position().saturating_sub(self.barrier_at) > self.shared.limits.barrier_bytes {
+            self.barrier()?;
+        }
+        Ok(())
+    }
+
+    /// Must be called only when all batches are durable.
+    fn record_evidence(&mut self) -> Result<(), StorageError> {
+        self.evidence.record(self.tally.batches).map_err(|cause| evidence_failed(&self.shared, &cause))
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.shared.db().flush().map_err(|e| self.failed(&e))?;
+        Ok(())
+    }
+
+    /// Makes everything that was passed to sled survive a power failure.
+    fn barrier(&mut self) -> Result<(), StorageError> {
+        let position = self.shared.position();
+        if position == self.barrier_at {
+            return Ok(());
+        }
+        self.shared.sync()?;
+        let counters = &self.shared.counters;
+        let grown = position.saturating_sub(self.barrier_at);
+        Counters::add(&counters.barriers, 1);
+        Counters::add(&counters.log_bytes, grown);
+        counters.log_bytes_between_barriers_max.fetch_max(grown, std::sync::atomic::Ordering::Relaxed);
+        if grown > self.shared.limits.segment_bytes {
+            tracing::warn!(grown, "one batch made sled write more than a segment before a barrier");
+        }
+        self.barrier_at = position;
+        Ok(())
+    }
+
+    fn action(&self) -> String {
+        format!("writing to {}", self.shared.file())
+    }
+
+    fn failed(&self, cause: &sled::Error) -> StorageError {
+        StorageError::new(self.action(), cause)
+    }
+}
+
+fn evidence_failed(shared: &SharedStore, cause: &std::io::Error) -> StorageError {
+    StorageError::new(format!("writing to {}", shared.dir.join(names::EVIDENCE).display()), cause)
+}
+
+fn fail(shared: &SharedStore, cause: &StorageError) {
+    tracing::error!(dir = %shared.dir.display(), %cause, "the store has failed and stops writing");
+    shared.queue.fail(cause);
+}
+
+fn complete(completion: IoFlushed, result: Result<(), StorageError>) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| completion.done(result))) {
+        tracing::error!(panic = panic_text(&*panic), "the completion of a write panicked");
+    }
+}
+
+/// Takes the place of the writer in a frozen store, until it is closed.
+pub(crate) fn refuse_frozen(shared: &SharedStore, frozen: Frozen) {
+    let refusal = frozen.refusal(&shared.dir);
+    match frozen {
+        // A failed write stops the node. Until another start can do better, it serves what it has.
+        Frozen::BeforeUpgrade { needed } => {
+            refuse_after(
+                shared,
+                &shared.wait_for_room(disk::room_for_files, needed).err().unwrap_or(refusal),
+            );
+        }
+        Frozen::ReadOnly => refuse(shared, &refusal),
+    }
+}
+
+/// Takes the place of a writer that could not begin, until the store is closed.
+pub(crate) fn refuse_after(shared: &SharedStore, cause: &StorageError) {
+    fail(shared, cause);
+    refuse(shared, cause);
+}
+
+fn refuse(shared: &SharedStore, cause: &StorageError) {
+    while let Taken::Submissions(submissions) = shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, false) {
+        let completions = submissions.into_iter().filter_map(|submission| submission.flushed);
+        completions.for_each(|completion| complete(completion, Err(cause.clone())));
+    }
+}

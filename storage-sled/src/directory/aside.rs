@@ -1,0 +1,94 @@
+//! Moves the files of a store into a subdirectory, so that its node can begin with a new store and nothing is deleted.
+//!
+//! The subdirectory is `set-aside-N.part` until all files are in it. While it has this name, whoever locks the directory first
+//! moves the rest.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::disk::{Disk, System};
+use super::error::OpenError;
+use super::files;
+use super::lock::Lock;
+use super::names::{self, LOCK_FILE, SET_ASIDE, UNFINISHED};
+
+/// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is durable when it
+/// returns. The store must be closed, and may be one that does not open any more. Other files in `dir` stay where they are.
+///
+/// Afterwards [`SledStore::open`](crate::SledStore::open) creates a new store in `dir`, and the subdirectory opens as the old
+/// one. If a crash interrupts this call, the next one finishes it, and so does `open`.
+///
+/// This blocks on the disk.
+///
+/// # Errors
+/// If there is no store, it is in use, or a file cannot be moved.
+pub fn set_aside(dir: &Path) -> Result<PathBuf, OpenError> {
+    set_aside_on(&System, dir)
+}
+
+pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenError> {
+    let missing = || OpenError::Missing { dir: dir.to_owned() };
+    // A store that has lost its marker still has its lock. Without both, a file named `db` or `log` is somebody else's.
+    if ![names::MARKER, LOCK_FILE].iter().any(|name| dir.join(name).exists()) {
+        return Err(missing());
+    }
+    let _lock = Lock::to_write(dir)?;
+    if let Some(aside) = finish(disk, dir)? {
+        return Ok(aside);
+    }
+    if files::of_store(dir).map_err(|e| failed(dir, e))?.is_empty() {
+        return Err(missing());
+    }
+    let earlier = files::list(dir, names::is_set_aside).map_err(|e| failed(dir, e))?;
+    let last = earlier.iter().filter_map(|path| names::set_aside_number(path.file_name()?.to_str()?)).max();
+    let part = dir.join(format!("{SET_ASIDE}{}{UNFINISHED}", last.map_or(1, |last| u64::from(last) + 1)));
+    disk.create_dir(&part).and_then(|()| move_files(disk, dir, &part)).map_err(|e| failed(dir, e))
+}
+
+/// Finishes a call that was interrupted, if there was one, and returns its subdirectory. `dir` must be locked.
+pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, OpenError> {
+    let part = files::list(dir, names::is_being_set_aside).map_err(|e| failed(dir, e))?.pop();
+    part.map(|part| move_files(disk, dir, &part)).transpose().map_err(|e| failed(dir, e))
+}
+
+fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
+    // The marker goes first: without it, earlier releases refuse what is left.
+    move_all(disk, dir, files::of_store(dir)?, names::MARKER, part)?;
+    let aside = part.with_extension("");
+    disk.rename(part, &aside)?;
+    disk.sync_dir(dir)?;
+    tracing::info!(dir = %dir.display(), to = %aside.display(), "the store was set aside");
+    Ok(aside)
+}
+
+/// Moves what is left of a lost database into a new subdirectory `set-aside-database-N`. `dir` must be locked.
+///
+/// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a subdirectory of its own.
+pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}database-{number}")));
+    let aside = places.find(|place| !place.exists()).expect("no directory has so many entries");
+    let of_database = |name: &str| names::is_of_sled(name) || [names::BLOBS, names::EVIDENCE].contains(&name);
+    let moved = files::list(dir, of_database).and_then(|paths| {
+        disk.create_dir(&aside)?;
+        move_all(disk, dir, paths, names::DB, &aside)
+    });
+    tracing::warn!(dir = %dir.display(), to = %aside.display(), "the lost database is set aside");
+    moved.map_err(|e| failed(dir, e))
+}
+
+/// Moves `paths` from `dir` to `to`, durably. The one with the name `first` has left before any other.
+fn move_all(disk: &dyn Disk, dir: &Path, paths: Vec<PathBuf>, first: &str, to: &Path) -> io::Result<()> {
+    let (first, others): (Vec<_>, Vec<_>) = paths.into_iter().partition(|path| path.ends_with(first));
+    for paths in [first, others] {
+        for path in paths {
+            disk.rename(&path, &to.join(path.file_name().unwrap_or_default()))?;
+        }
+        disk.sync_dir(to)?;
+        disk.sync_dir(dir)?;
+    }
+    Ok(())
+}
+
+fn failed(dir: &Path, error: io::Error) -> OpenError {
+    OpenError::io(dir, "moving its files aside", error)
+}

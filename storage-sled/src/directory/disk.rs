@@ -1,0 +1,160 @@
+//! The changes that this crate makes to files, as traits: tests put a disk below them that loses what was not synced, or fails.
+//! sled and the log store write their own files.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use openraft_log_store::system::{self, private_file};
+use rustix::io::Errno;
+
+use super::owner;
+
+/// The pause before a call is tried again that found no room, no inode or no file descriptor.
+pub(crate) const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// A power failure may undo a change of a directory until [`sync_dir`](Self::sync_dir) has returned. All functions block.
+pub(crate) trait Disk: Send + Sync + 'static {
+    /// Creates an empty file, in the place of one that has this name. It gets mode and owner of the file `like`, if there is one.
+    /// Otherwise it is private, and belongs to the owner of its directory.
+    fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>>;
+
+    /// Opens a file that exists.
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
+
+    /// Creates a private directory unless it exists. Its name is durable when this returns.
+    fn create_dir(&self, path: &Path) -> io::Result<()>;
+
+    /// Renames a file or a directory, atomically.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Removes a file, if it exists.
+    fn remove(&self, path: &Path) -> io::Result<()>;
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+}
+
+/// A power failure may take any part of a write until one of the syncs has returned.
+pub(crate) trait DiskFile: Send + Sync + 'static {
+    fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()>;
+
+    /// Makes content and length durable.
+    fn sync_data(&self) -> io::Result<()>;
+
+    /// Makes mode and owner durable, too.
+    fn sync_all(&self) -> io::Result<()>;
+}
+
+/// The file system.
+pub(crate) struct System;
+
+impl Disk for System {
+    fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>> {
+        // What has this name may belong to another user, or be a link.
+        self.remove(path)?;
+        let file = with_descriptor(|| private_file().create_new(true).open(path))?;
+        system::inherit_owner(path);
+        if let Some(like) = like.and_then(|like| fs::metadata(like).ok()) {
+            // This fails on file systems without permissions.
+            let _ = file.set_permissions(like.permissions());
+            owner::give(path, &like);
+        }
+        Ok(Box::new(file))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(with_descriptor(|| private_file().open(path))?))
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        system::create_private_dir(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        // Only the opening of the directory can lack a descriptor, so no failed sync is tried again.
+        with_descriptor(|| system::sync_dir(dir))
+    }
+}
+
+impl DiskFile for File {
+    fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.seek(SeekFrom::Start(at))?;
+        self.write_all(bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        File::sync_data(self)
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        File::sync_all(self)
+    }
+}
+
+/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give theirs back, at the
+/// latest when the node shuts down.
+pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut told = false;
+    loop {
+        match open() {
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+                if !std::mem::replace(&mut told, true) {
+                    tracing::error!(%error, "no file descriptor is left: the store waits for one");
+                }
+                std::thread::sleep(SHORTAGE_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// The room that is left on the disk of `dir`, in bytes. Unlimited if the system does not say it.
+pub(crate) fn room(dir: &Path) -> u64 {
+    rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Like [`room`], but 0 if the disk has no inodes for a few more files. A file system that does not count inodes says that it has none.
+pub(crate) fn room_for_files(dir: &Path) -> u64 {
+    const FILES: u64 = 8;
+    let lacks_inodes = rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < FILES);
+    if lacks_inodes { 0 } else { room(dir) }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::fs::{CWD, Mode};
+
+    use super::*;
+
+    /// Linux can sync neither a pipe nor a directory of `/proc`, so the error shows that it was asked.
+    #[test]
+    fn every_sync_reaches_the_system() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pipe");
+        rustix::fs::mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
+        let pipe = System.open(&path).unwrap();
+        for synced in [pipe.sync_data(), pipe.sync_all(), System.sync_dir(Path::new("/proc"))] {
+            assert_eq!(synced.map_err(|error| error.kind()), Err(ErrorKind::InvalidInput));
+        }
+    }
+
+    #[test]
+    fn a_lack_of_descriptors_is_waited_out_and_no_other_error() {
+        let mut results = [Err(Errno::MFILE), Err(Errno::NFILE), Ok(7), Err(Errno::IO), Ok(8)].into_iter();
+        let mut open = || results.next().unwrap().map_err(io::Error::from);
+        assert_eq!(with_descriptor(&mut open).unwrap(), 7);
+        assert_eq!(Errno::from_io_error(&with_descriptor(&mut open).unwrap_err()), Some(Errno::IO));
+    }
+}

@@ -1,0 +1,153 @@
+//! Why a directory could not be opened. Each message tells the operator which directory it is, what was found, and what
+//! to do.
+
+use std::path::{Path, PathBuf};
+
+use openraft_log_store::OpenError as LogError;
+
+use super::names::{LOCK_FILE, RESTORE};
+
+/// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one exception: if an
+/// earlier process was interrupted while it created the store, the incomplete store may have been removed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// An option is outside its bounds.
+    #[error("the store cannot be opened with these options: {reason}")]
+    Options {
+        /// The option, and its allowed values.
+        reason: String,
+    },
+    /// There is no store, and the options do not allow to create one.
+    #[error("{} holds no store: give the directory that the node used before", dir.display())]
+    Missing {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A call of the operating system failed.
+    #[error("{} cannot be used as a data directory ({action}: {source}): check that it is a directory that \
+             this user may read and write, and that its disk has space", dir.display())]
+    Io {
+        /// The directory.
+        dir: PathBuf,
+        /// What failed.
+        action: String,
+        /// The error of the operating system.
+        source: std::io::Error,
+    },
+    /// Another process, or another node in this process, has the directory open.
+    #[error("{} uses {}: stop it first, or give this node a directory of its own", user(*process, dir), dir.display())]
+    InUse {
+        /// The directory.
+        dir: PathBuf,
+        /// The id of that process. 0 if it is unknown, or if the process runs on another host or in another container,
+        /// where ids count separately.
+        process: u32,
+    },
+    /// The directory has files, but they are not those of a store.
+    #[error("{} is not empty and holds no store (found {found:?}): {}", dir.display(), advice(found))]
+    Foreign {
+        /// The directory.
+        dir: PathBuf,
+        /// One of the files found.
+        found: String,
+    },
+    /// A newer version of this library wrote the store.
+    #[error("{} was written in format {found}, and this version knows format {known}: run the newer version \
+             that wrote it", dir.display())]
+    Newer {
+        /// The directory.
+        dir: PathBuf,
+        /// The format found.
+        found: u32,
+        /// The newest format that this version knows.
+        known: u32,
+    },
+    /// A version of this library from before the first release wrote the store.
+    #[error("{} was written in format {found}, and this version knows only format {known}: take the data out with the \
+             version that wrote it", dir.display())]
+    Older {
+        /// The directory.
+        dir: PathBuf,
+        /// The format found.
+        found: u32,
+        /// The oldest format that this version knows.
+        known: u32,
+    },
+    /// The directory belongs to another node.
+    #[error("{} belongs to node {found}, and this is node {wanted}: start node {found} on it, or give node {wanted} \
+             its own directory", dir.display())]
+    OtherNode {
+        /// The directory.
+        dir: PathBuf,
+        /// The node that it belongs to.
+        found: String,
+        /// The node that was started on it.
+        wanted: String,
+    },
+    /// The directory belongs to a node of another cluster.
+    #[error("{} belongs to cluster {found}, and this node belongs to cluster {wanted}: give the name it was created with, \
+             or another directory", dir.display())]
+    OtherCluster {
+        /// The directory.
+        dir: PathBuf,
+        /// The name of the cluster that is stored in the directory, quoted.
+        found: String,
+        /// The name that was given, quoted.
+        wanted: String,
+    },
+    /// A recovery was interrupted. It has made only some of the changes that turn the directory into a new cluster.
+    #[error("a recovery of {} was begun and not finished: run the same recovery command again", dir.display())]
+    Recovering {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The store does not have what was written to it.
+    #[error("{} is damaged ({what}): keep the directory, it may hold the last copy of some writes. If the cluster serves \
+             without this node, move the directory aside, run `raftctl member replace ID`, and start the node again", dir.display())]
+    Damaged {
+        /// The directory.
+        dir: PathBuf,
+        /// What is wrong, and where.
+        what: String,
+    },
+}
+
+impl OpenError {
+    pub(crate) fn io(dir: &Path, action: impl Into<String>, source: std::io::Error) -> Self {
+        Self::Io { dir: dir.to_owned(), action: action.into(), source }
+    }
+
+    /// Why the segments of the log could not be opened.
+    pub(crate) fn of_log(dir: &Path, error: LogError) -> Self {
+        match error {
+            LogError::InUse { .. } => Self::InUse { dir: dir.to_owned(), process: std::process::id() },
+            LogError::Io { action, source } => Self::io(dir, action, source),
+            LogError::Damaged(damage) => Self::damaged(dir, damage),
+            error => Self::damaged(dir, error),
+        }
+    }
+
+    pub(crate) fn damaged(dir: &Path, what: impl ToString) -> Self {
+        Self::Damaged { dir: dir.to_owned(), what: what.to_string() }
+    }
+}
+
+/// What to do with a directory that has the file `found`, and no marker.
+fn advice(found: &str) -> &'static str {
+    match found {
+        RESTORE => "a restore was begun and not finished, so run the same restore again",
+        _ => "give an empty or a new directory, or one that a node has used",
+    }
+}
+
+/// Names the process that has `dir` open.
+fn user(process: u32, dir: &Path) -> String {
+    match process {
+        0 => {
+            format!("another process, perhaps in another container (see {}),", dir.join(LOCK_FILE).display())
+        }
+        own if own == std::process::id() => "a node in this very process".to_owned(),
+        other => format!("another process ({other})"),
+    }
+}

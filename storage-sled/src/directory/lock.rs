@@ -1,0 +1,138 @@
+//! The lock on a directory, and the text in its file that says who holds it.
+//!
+//! The first line is the number of the process, as in release 0.1.0. The number alone does not say who it is: containers
+//! that share a volume may each count their processes from 1. So every process also draws a random name when it starts,
+//! and adds the name of its host for the operator. Only the lock itself counts; its text may be missing or damaged.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use openraft_log_store::system::{inherit_owner, private_file};
+
+use super::error::OpenError;
+use super::files;
+use super::id::draw_id;
+use super::names::LOCK_FILE;
+
+/// How often, and at which interval, opening is retried while this process still closes an earlier handle.
+pub(crate) const WIND_UP_TRIES: u32 = 100;
+pub(crate) const WIND_UP_PAUSE: Duration = Duration::from_millis(10);
+
+/// The lock on a directory. It is released when this value is dropped.
+pub(crate) struct Lock {
+    /// The directory, if it may be changed.
+    changed: Option<PathBuf>,
+    _file: Option<File>,
+}
+
+impl Lock {
+    /// Keeps everybody else away. Writes a description of this process into the lock file, for the error of any other process.
+    pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
+        let path = dir.join(LOCK_FILE);
+        let opened = private_file().create(true).truncate(false).open(&path);
+        let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock", e))?;
+        inherit_owner(&path);
+        let text = acquire(dir, &file, File::try_lock)?.text();
+        // A full disk may not take the text. It is better to name nobody than the process before.
+        let written = file.write_all(text.as_bytes()).map_or(0, |()| text.len() as u64);
+        let _ = file.set_len(written);
+        Ok(Self { changed: Some(dir.to_owned()), _file: Some(file) })
+    }
+
+    /// Keeps away those who write, and changes nothing. A directory without a lock file is not in use.
+    pub(crate) fn to_read(dir: &Path) -> Result<Self, OpenError> {
+        let file = match File::open(dir.join(LOCK_FILE)) {
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Self { changed: None, _file: None }),
+            file => file.map_err(|e| OpenError::io(dir, "opening its lock", e))?,
+        };
+        acquire(dir, &file, File::try_lock_shared)?;
+        Ok(Self { changed: None, _file: Some(file) })
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some(dir) = &self.changed {
+            files::restore_owner(dir);
+        }
+    }
+}
+
+/// Locks `file` by `try_lock`, and returns the description of this process.
+fn acquire(
+    dir: &Path,
+    file: &File,
+    try_lock: fn(&File) -> Result<(), TryLockError>,
+) -> Result<Holder, OpenError> {
+    let own = Holder::this_process(dir)?;
+    let mut tries = WIND_UP_TRIES;
+    loop {
+        match try_lock(file) {
+            Ok(()) => return Ok(own),
+            Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
+            Err(TryLockError::WouldBlock) => {}
+        }
+        // Readers leave the text of the last process that wrote.
+        let is_read = file.try_lock_shared().is_ok() && file.unlock().is_ok();
+        let text = if is_read { Vec::new() } else { fs::read(dir.join(LOCK_FILE)).unwrap_or_default() };
+        let holder = Holder::parse(&text);
+        // A cancelled read, or a completion that held the last handle, may still be running.
+        if (holder.name != own.name && !is_read) || tries == 0 {
+            return Err(holder.refuses(&own, dir));
+        }
+        tries -= 1;
+        std::thread::sleep(WIND_UP_PAUSE);
+    }
+}
+
+/// A process, as the text of a lock describes it. What is unknown is 0 or empty.
+struct Holder {
+    process: u32,
+    name: String,
+    host: String,
+}
+
+const NAME: &str = "name: ";
+const HOST: &str = "host: ";
+
+impl Holder {
+    fn this_process(dir: &Path) -> Result<Self, OpenError> {
+        static DRAWN: OnceLock<u128> = OnceLock::new();
+        let new = draw_id(dir)?;
+        let name = format!("{:032x}", DRAWN.get_or_init(|| new));
+        Ok(Self { process: std::process::id(), name, host: host() })
+    }
+
+    fn text(&self) -> String {
+        format!("{}\n{NAME}{}\n{HOST}{}\n", self.process, self.name, self.host)
+    }
+
+    fn parse(text: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(text);
+        let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+        Self {
+            process: text.lines().next().and_then(|line| line.trim().parse().ok()).unwrap_or_default(),
+            name: value(NAME).to_owned(),
+            host: value(HOST).to_owned(),
+        }
+    }
+
+    /// The error for the process `own`, which finds the directory locked by `self`.
+    fn refuses(&self, own: &Self, dir: &Path) -> OpenError {
+        let here = self.host.is_empty() || self.host == own.host;
+        // The number of a process elsewhere may be that of an innocent one here, or of this one.
+        let known = self.name == own.name || (here && self.process != own.process);
+        OpenError::InUse { dir: dir.to_owned(), process: if known { self.process } else { 0 } }
+    }
+}
+
+/// The name of this host or container; empty if the system does not tell.
+fn host() -> String {
+    #[cfg(unix)]
+    return rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    return String::new();
+}

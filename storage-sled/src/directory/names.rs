@@ -1,0 +1,58 @@
+//! The names of everything that a store has in its directory.
+
+/// The marker, which says whose directory this is.
+pub(crate) const MARKER: &str = "openraft-store";
+/// The next marker, while it is written.
+pub(crate) const NEW_MARKER: &str = "openraft-store.new";
+/// The file that is locked while a process has the directory open.
+pub(crate) const LOCK_FILE: &str = "lock";
+/// A restore builds its store in this subdirectory. Beside it, no empty store may be created.
+pub(crate) const RESTORE: &str = "unfinished-restore";
+/// The directory with the segments of the logs.
+pub(crate) const LOG: &str = "log";
+/// The directory with the snapshots.
+pub(crate) const SNAPSHOTS: &str = "snapshots";
+/// The evidence of how far sled's log has come.
+pub(crate) const EVIDENCE: &str = "db-evidence";
+/// The name of a subdirectory with files that were set aside begins with this.
+pub(crate) const SET_ASIDE: &str = "set-aside-";
+/// It ends with this until all files are in it.
+pub(crate) const UNFINISHED: &str = ".part";
+/// sled's log.
+pub(crate) const DB: &str = "db";
+/// sled's settings.
+pub(crate) const CONF: &str = "conf";
+/// sled's directory for large pages, which stays empty.
+pub(crate) const BLOBS: &str = "blobs";
+
+/// Whether sled takes a file with this name for its own.
+pub(crate) fn is_of_sled(name: &str) -> bool {
+    name == DB || name == CONF || name.starts_with("snap.")
+}
+
+/// When sled opens, it writes its page table under this name and then renames it. After a crash, it would mistake a
+/// partly written file for the newest table.
+pub(crate) fn is_half_written(name: &str) -> bool {
+    name.starts_with("snap.") && name.ends_with(".generating")
+}
+
+/// Whether a file or directory with this name holds a part of the store. The lock does not.
+pub(crate) fn is_of_store(name: &str) -> bool {
+    let others = [BLOBS, MARKER, NEW_MARKER, EVIDENCE, LOG, SNAPSHOTS];
+    is_of_sled(name) || others.contains(&name)
+}
+
+/// The number in the name of a store that was set aside.
+pub(crate) fn set_aside_number(name: &str) -> Option<u32> {
+    name.strip_prefix(SET_ASIDE)?.parse().ok()
+}
+
+/// Whether this is the name of a store that was set aside, here or by a tool that keeps a copy.
+pub(crate) fn is_set_aside(name: &str) -> bool {
+    name.starts_with(SET_ASIDE) && !is_being_set_aside(name)
+}
+
+/// Whether this is the name of a store that is being set aside.
+pub(crate) fn is_being_set_aside(name: &str) -> bool {
+    name.strip_suffix(UNFINISHED).and_then(set_aside_number).is_some()
+}

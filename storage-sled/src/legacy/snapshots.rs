@@ -1,0 +1,136 @@
+//! Snapshots in sled, where formats 3 to 5 of the directory keep them. This release reads them when it moves them into files,
+//! and writes them only to go back to an earlier release.
+//!
+//! A snapshot has a number, a manifest, and its content in chunks of the same size. Each group has a small value with the number
+//! of its current snapshot.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
+
+use crate::db::format::{self, Damage};
+use crate::directory::disk::Disk;
+use crate::directory::error::OpenError;
+use crate::snapshot::dir as snapshot_dir;
+use crate::snapshot::file::{FileWriter, Manifest};
+
+/// Why a snapshot in sled cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum OldSnapshotError {
+    #[error("the database fails: {0}")]
+    Sled(#[from] sled::Error),
+    #[error("{0}")]
+    Damaged(#[from] Damage),
+}
+
+/// How many bytes the current snapshots have, as far as this can be read.
+pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
+    let current = db.scan_prefix(format::snapshot_current_prefix()).map_while(Result::ok);
+    let found = current.filter_map(|(key, value)| find::<C>(db, format::number(&key, 0)?, &key, &value).ok());
+    found.map(|(_, manifest)| manifest.len).fold(0, u64::saturating_add)
+}
+
+/// Copies the current snapshot of each group of the store in `dir` into a file below `place`. One with a damaged description is
+/// lost: its group needs that of another member. Damaged content stays damaged.
+pub(crate) fn upgrade<C: RaftTypeConfig>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    place: &Path,
+    db: &sled::Db,
+) -> Result<(), OpenError> {
+    let io = |error| OpenError::io(dir, "moving a snapshot from sled into a file", error);
+    // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
+    snapshot_dir::remove(place).and_then(|()| disk.create_dir(&snapshot_dir::dir(place))).map_err(io)?;
+    for item in db.scan_prefix(format::snapshot_current_prefix()) {
+        let (key, value) = item.map_err(|error| OpenError::damaged(dir, error))?;
+        let group = format::number(&key, 0).unwrap_or(u64::MAX);
+        let (number, manifest) = match find::<C>(db, group, &key, &value) {
+            Ok(found) => found,
+            Err(OldSnapshotError::Damaged(damage)) => {
+                tracing::error!(dir = %dir.display(), group, %damage, "a snapshot is damaged and is not used");
+                // An empty file is a snapshot with a damaged description, too.
+                disk.create(&snapshot_dir::path(place, group, 1), None).map_err(io)?;
+                continue;
+            }
+            Err(error) => return Err(OpenError::damaged(dir, error)),
+        };
+        tracing::info!(dir = %dir.display(), group, bytes = manifest.len, "a snapshot is copied from sled into a file");
+        let mut file = FileWriter::create(disk.clone(), snapshot_dir::path(place, group, 1)).map_err(io)?;
+        let chunk_bytes = manifest.chunk_bytes;
+        for chunk in 0..manifest.len.div_ceil(chunk_bytes) {
+            let key = format::snapshot_chunk(group, number, chunk);
+            let value = db.get(&key).map_err(|error| OpenError::damaged(dir, error))?.unwrap_or_default();
+            let size = (manifest.len - chunk * chunk_bytes).min(chunk_bytes) as usize;
+            match format::unseal(&key, &value) {
+                Ok(content) if content.len() == size => file.write(content),
+                _ => {
+                    let mut content = value.get(format::SEAL_BYTES..).unwrap_or_default().to_vec();
+                    content.resize(size, 0);
+                    file.write_damaged(&content)
+                }
+            }
+            .map_err(io)?;
+        }
+        file.finish::<C>(manifest.meta).and_then(|file| file.install()).map_err(io)?;
+    }
+    Ok(())
+}
+
+/// The number and the manifest of the current snapshot, as `key` and `value` name it.
+fn find<C: RaftTypeConfig>(
+    db: &sled::Db,
+    group: u64,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(u64, Manifest<C>), OldSnapshotError> {
+    let number: u64 = format::unseal_value(key, value)?;
+    let keys =
+        format::snapshot_manifest(group, number, 0)..=format::snapshot_manifest(group, number, u64::MAX);
+    let bytes = format::unseal_parts(db.range(keys))??;
+    Ok((number, Manifest::decode(&bytes)?))
+}
+
+/// Turns a snapshot into the keys and values of sled.
+pub(crate) struct OldSnapshot {
+    group: u64,
+    chunk_bytes: usize,
+    chunks: u64,
+    len: u64,
+}
+
+/// The number of each snapshot: sled has no other one when a directory goes back.
+const NUMBER: u64 = 1;
+
+impl OldSnapshot {
+    pub(crate) fn new(group: u64, chunk_bytes: usize) -> Self {
+        Self { group, chunk_bytes, chunks: 0, len: 0 }
+    }
+
+    /// How many bytes of content the next chunk has, if it is not the last one.
+    pub(crate) fn chunk_bytes(&self) -> usize {
+        self.chunk_bytes
+    }
+
+    pub(crate) fn add(&mut self, chunk: &[u8], put: &mut impl FnMut(Vec<u8>, Vec<u8>)) {
+        let key = format::snapshot_chunk(self.group, NUMBER, self.chunks);
+        let value = format::seal(&key, &[chunk]);
+        put(key, value);
+        self.chunks += 1;
+        self.len += chunk.len() as u64;
+    }
+
+    pub(crate) fn finish<C: RaftTypeConfig>(
+        self,
+        meta: SnapshotMetaOf<C>,
+        put: &mut impl FnMut(Vec<u8>, Vec<u8>),
+    ) {
+        let manifest = Manifest::<C> { meta, len: self.len, chunk_bytes: self.chunk_bytes as u64 };
+        let key = |part| format::snapshot_manifest(self.group, NUMBER, part);
+        format::seal_parts(&format::encode(&manifest), self.chunk_bytes, key)
+            .for_each(|(key, value)| put(key, value));
+        let key = format::snapshot_current(self.group);
+        let value = format::seal_value(&key, &NUMBER);
+        put(key, value);
+    }
+}

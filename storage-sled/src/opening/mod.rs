@@ -1,0 +1,224 @@
+//! Opens a directory as a store.
+//!
+//! - this file: the options, whose directory it must be, and its lock.
+//! - `steps`: what follows, also on a full disk and for readers.
+//! - `losses`: what is compared to find lost writes.
+//! - `salvage`: what takes the place of a lost database.
+
+mod losses;
+mod salvage;
+mod steps;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft_adapters::engine::{NodeId, Replica, StoreId};
+use openraft_adapters::{Identity, RaftTypeConfig};
+
+use crate::db::old_data;
+use crate::db::queue::{Submission, Work};
+use crate::directory::disk::{Disk, System};
+use crate::directory::error::OpenError;
+use crate::directory::id::draw_id;
+use crate::directory::lock::Lock;
+use crate::directory::marker::{Marker, SNAPSHOT_FILES, Stage};
+use crate::directory::{aside, files, names};
+use crate::segments;
+use crate::snapshot::dir as snapshot_dir;
+use crate::store::SledStore;
+pub(crate) use steps::Opener;
+use steps::Opening;
+
+const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+
+/// How a directory is opened.
+#[derive(Clone, Debug)]
+pub struct SledOptions<NID> {
+    /// The node that runs on it; recorded at creation, and compared at every later opening.
+    pub node_id: NID,
+    /// The cluster's human name; recorded and compared in the same way. At most 1 KiB.
+    pub cluster_name: String,
+    /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries, the cache
+    /// can take several times as much.
+    pub cache_capacity_bytes: u64,
+    /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB. Default 8 MiB. A directory keeps the
+    /// size that it was created with. No value in sled is larger than a 128th of it.
+    pub segment_size_bytes: usize,
+    /// Whether a missing directory is created, with its parents. Default `true`.
+    pub create_if_missing: bool,
+}
+
+impl<NID> SledOptions<NID> {
+    /// The defaults, for this node of this cluster.
+    pub fn new(node_id: NID, cluster_name: impl Into<String>) -> Self {
+        Self {
+            node_id,
+            cluster_name: cluster_name.into(),
+            cache_capacity_bytes: DEFAULT_CACHE_BYTES,
+            segment_size_bytes: 8 << 20,
+            create_if_missing: true,
+        }
+    }
+}
+
+impl<C: RaftTypeConfig> SledStore<C> {
+    /// Opens `dir`, and creates it if it is missing or empty. A new directory gets a random store id. When this
+    /// returns, the id and all data found in the directory are durable.
+    ///
+    /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still closing.
+    ///
+    /// A store on a full disk opens and can be read, and its writes wait for room. One that has lost writes opens too, and
+    /// [is set back](Self::is_set_back).
+    ///
+    /// # Errors
+    /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node or cluster,
+    /// of a newer format, or that is no store at all is left as it is.
+    pub fn open(dir: &Path, options: SledOptions<C::NodeId>) -> Result<Arc<Self>, OpenError> {
+        Self::open_on(Arc::new(System), dir, options)
+    }
+
+    pub(crate) fn open_on(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: SledOptions<C::NodeId>,
+    ) -> Result<Arc<Self>, OpenError> {
+        check(&options)?;
+        if !dir.exists() {
+            if !options.create_if_missing {
+                return Err(OpenError::Missing { dir: dir.to_owned() });
+            }
+            disk.create_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))?;
+        }
+        // Check the owner first, so that another node's directory is not even locked.
+        check_owner(dir, Marker::read(dir)?, &options)?;
+        let lock = Lock::to_write(dir)?;
+        aside::finish(&*disk, dir)?;
+        // Read again, now that nobody else can change it.
+        let found = check_owner(dir, Marker::read(dir)?, &options)?;
+        let cache_bytes = options.cache_capacity_bytes;
+        let (marker, new) = match found.filter(|marker| marker.stage != Stage::Creating) {
+            Some(marker) if marker.stage == Stage::Complete => (marker, None),
+            Some(_) => return Err(OpenError::Recovering { dir: dir.to_owned() }),
+            None => {
+                begin_creation(&*disk, dir, options).map(|(marker, identity)| (marker, Some(identity)))?
+            }
+        };
+        let store = Opening { dir: dir.to_owned(), disk, lock, marker, opener: Opener::Node, cache_bytes }
+            .run(new)?;
+        store.remove_old_data()?;
+        Ok(store)
+    }
+
+    /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on it meanwhile.
+    ///
+    /// Unlike a node, a tool opens a directory whose database is lost, if its logs and snapshots are in files. The store is then
+    /// [set back](Self::is_set_back), and has no cluster id and no notes. sled's files are moved into a subdirectory
+    /// `set-aside-database-N`. The new database counts only once [`found_new_cluster`](Self::found_new_cluster) has finished.
+    ///
+    /// Blocks as [`open`](Self::open) does.
+    ///
+    /// # Errors
+    /// An [`OpenError`], as from [`open`](Self::open).
+    pub fn open_existing(dir: &Path) -> Result<Arc<Self>, OpenError> {
+        let store = Self::open_any(dir, Opener::Tool)?;
+        store.remove_old_data()?;
+        Ok(store)
+    }
+
+    /// Like [`open_existing`](Self::open_existing), but nothing in the directory changes, whatever its format is, and its disk may be
+    /// read-only. Every write fails. Several readers can have a directory open, but no node can start on it meanwhile.
+    ///
+    /// sled is read from a private copy in the system's temporary directory. A directory of release 0.1.0 has its logs and
+    /// snapshots in sled, so it needs about twice its size there.
+    ///
+    /// # Errors
+    /// An [`OpenError`], as from [`open`](Self::open).
+    pub fn open_read_only(dir: &Path) -> Result<Arc<Self>, OpenError> {
+        Self::open_any(dir, Opener::Reader)
+    }
+
+    /// Opens the directory of any node. What an upgrade has left in sled stays there.
+    pub(crate) fn open_any(dir: &Path, opener: Opener) -> Result<Arc<Self>, OpenError> {
+        let exists = || -> Result<Option<Marker>, OpenError> {
+            let marker = if dir.exists() { Marker::read(dir)? } else { None };
+            Ok(marker.filter(|marker| marker.stage != Stage::Creating))
+        };
+        let missing = || OpenError::Missing { dir: dir.to_owned() };
+        exists()?.ok_or_else(missing)?;
+        let lock = if opener == Opener::Reader {
+            Lock::to_read(dir)?
+        } else {
+            let lock = Lock::to_write(dir)?;
+            aside::finish(&System, dir)?;
+            lock
+        };
+        let marker = exists()?.ok_or_else(missing)?;
+        let (disk, cache_bytes) = (Arc::new(System), DEFAULT_CACHE_BYTES);
+        Opening { dir: dir.to_owned(), disk, lock, marker, opener, cache_bytes }.run(None)
+    }
+
+    /// Lets the writer remove what an upgrade has left in sled.
+    fn remove_old_data(&self) -> Result<(), OpenError> {
+        let shared = &self.handle.shared;
+        let left = old_data::removable(&shared.db(), &shared.limits);
+        if !left.map_err(|e| OpenError::damaged(&shared.dir, e))?.is_empty() {
+            shared.queue.submit(Submission { work: Work::RemoveOldData, flushed: None });
+        }
+        Ok(())
+    }
+}
+
+/// Writes the marker of a store that is being created, and removes what an interrupted creation has left. That holds no
+/// acknowledged data.
+fn begin_creation<NID: NodeId>(
+    disk: &dyn Disk,
+    dir: &Path,
+    options: SledOptions<NID>,
+) -> Result<(Marker, Identity<NID>), OpenError> {
+    let (node, cluster) = owner_as_text(&options);
+    let replica = Replica { node_id: options.node_id, store_id: StoreId(draw_id(dir)?) };
+    let (store, segment_size) = (replica.store_id.to_string(), options.segment_size_bytes);
+    let marker =
+        Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
+    marker.write(disk, dir)?;
+    files::remove(dir, names::is_of_sled)?;
+    segments::remove(dir)?;
+    snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
+    files::create_data_files(disk, dir)?;
+    Ok((marker, Identity { replica, cluster_name: options.cluster_name, cluster_id: None }))
+}
+
+fn check<NID>(options: &SledOptions<NID>) -> Result<(), OpenError> {
+    let size = options.segment_size_bytes;
+    if !size.is_power_of_two() || !(1 << 20..=1 << 24).contains(&size) {
+        let reason =
+            format!("the segment size is {size} bytes; it may be a power of two from 1 MiB to 16 MiB");
+        return Err(OpenError::Options { reason });
+    }
+    if options.cluster_name.len() > 1024 {
+        return Err(OpenError::Options { reason: "the cluster's name is longer than 1 KiB".to_owned() });
+    }
+    Ok(())
+}
+
+/// Node and cluster as the marker shows them.
+fn owner_as_text<NID: std::fmt::Display>(options: &SledOptions<NID>) -> (String, String) {
+    (options.node_id.to_string(), format!("{:?}", options.cluster_name))
+}
+
+fn check_owner<NID: std::fmt::Display>(
+    dir: &Path,
+    marker: Option<Marker>,
+    options: &SledOptions<NID>,
+) -> Result<Option<Marker>, OpenError> {
+    let (node, cluster) = owner_as_text(options);
+    let Some(marker) = marker else { return Ok(None) };
+    let dir = dir.to_owned();
+    if marker.cluster != cluster {
+        return Err(OpenError::OtherCluster { dir, found: marker.cluster, wanted: cluster });
+    }
+    if marker.node != node {
+        return Err(OpenError::OtherNode { dir, found: marker.node, wanted: node });
+    }
+    Ok(Some(marker))
+}

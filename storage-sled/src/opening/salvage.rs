@@ -1,0 +1,140 @@
+//! What a tool puts in the place of a database that is lost, from format 6 on: logs and snapshots do not need it.
+//!
+//! The marker gives the identity, without the cluster id. The database in its place is an empty one, and holds no identity until a
+//! recovery has finished. So it never counts: until then no node starts on it, and each tool finds the database lost again.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft_adapters::engine::{Replica, StoreId};
+use openraft_adapters::{GroupRecord, GroupStage, Identity, RaftLogStorage, RaftTypeConfig};
+use serde::Deserialize;
+use serde::de::value::{Error, U64Deserializer};
+
+use crate::db::format;
+use crate::directory::disk::Disk;
+use crate::directory::error::OpenError;
+use crate::directory::marker::{EVIDENCE, Marker, Stage};
+use crate::directory::names;
+use crate::segments;
+use crate::snapshot::dir as snapshot_dir;
+
+/// What the rest of a directory says of the content of its lost database.
+pub(crate) struct Salvage<C: RaftTypeConfig> {
+    pub(crate) identity: Identity<C::NodeId>,
+    /// The groups whose removal was cut short, after their log and before their snapshot.
+    removed: Vec<u64>,
+}
+
+impl<C: RaftTypeConfig> Salvage<C> {
+    /// Reads `dir`, whose database is lost as `cause` says, and changes nothing.
+    pub(crate) fn read(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        marker: &Marker,
+        cause: &str,
+    ) -> Result<Self, OpenError> {
+        let refused = |more: String| OpenError::damaged(dir, format!("{cause}, and {more}"));
+        let logs = segments::open::<C>(dir, marker.format, true)?;
+        if logs.is_none() && marker.format < EVIDENCE {
+            return Err(refused(format!("the directory {} is empty or gone", names::LOG)));
+        }
+        let snapshots = snapshot_dir::survey::<C>(disk, dir);
+        let snapshots = snapshots.map_err(|e| OpenError::io(dir, "reading its snapshots", e))?.found;
+        let logged = logs.as_ref().map(|logs| logs.groups()).unwrap_or_default();
+        let membership = |group: u64| logs.as_ref()?.log(group).last_membership();
+
+        // An id cannot be parsed, only shown. So it is looked for among the members; a node that is none may still have a number.
+        let in_snapshots = snapshots.values().filter_map(|found| found.current.as_ref());
+        let in_snapshots = in_snapshots.map(|file| file.manifest.meta.membership.clone());
+        let stated = logged.iter().filter_map(|group| membership(*group)).chain(in_snapshots);
+        let members = stated.flat_map(|stored| Vec::from_iter(stored.membership.nodes().keys().copied()));
+        let number = marker.node.parse().ok().map(U64Deserializer::<Error>::new);
+        let number = number.and_then(|number| C::NodeId::deserialize(number).ok());
+        let node_id = members.chain(number).find(|id| id.to_string() == marker.node);
+        let node_id =
+            node_id.ok_or_else(|| refused(format!("node {} is no member of a group", marker.node)))?;
+        let (Ok(store_id), Some(cluster_name)) =
+            (u128::from_str_radix(&marker.store, 16), unquote(&marker.cluster))
+        else {
+            return Err(refused(format!("the file {} does not name its store and cluster", names::MARKER)));
+        };
+        let replica = Replica { node_id, store_id: StoreId(store_id) };
+
+        // If the log has losses too, a snapshot may be all that is left of a live group. A recovery makes new logs one by one.
+        let log_is_whole = marker.stage == Stage::Complete
+            && membership(0).is_some()
+            && logs.as_ref().is_some_and(|logs| logs.damage().is_empty());
+        let removed = snapshots.keys().copied().filter(|group| log_is_whole && !logged.contains(group));
+        Ok(Self {
+            identity: Identity { replica, cluster_name, cluster_id: None },
+            removed: removed.collect(),
+        })
+    }
+
+    /// Records the groups that were being removed in the empty `db`, so that their old snapshots do not come back as their state.
+    pub(crate) fn record_removed(&self, dir: &Path, db: &sled::Db) -> Result<(), OpenError> {
+        let record =
+            GroupRecord::<C::Node> { store_id: StoreId(0), group_id: None, stage: GroupStage::Removed };
+        for key in self.removed.iter().map(|group| format::group(*group)) {
+            let inserted = db.insert(&key, format::seal_value(&key, &record));
+            inserted.map_err(|e| OpenError::io(dir, "writing a new database", e.into()))?;
+        }
+        Ok(())
+    }
+}
+
+/// The text that `{:?}` shows as `quoted`.
+fn unquote(quoted: &str) -> Option<String> {
+    let mut chars = quoted.strip_prefix('"')?.strip_suffix('"')?.chars();
+    let mut text = String::new();
+    while let Some(next) = chars.next() {
+        text.push(match (next, (next == '\\').then(|| chars.next())) {
+            (plain, None) => plain,
+            (_, Some(escaped)) => match escaped? {
+                '0' => '\0',
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                'u' => {
+                    let digits: String = chars.by_ref().skip(1).take_while(|digit| *digit != '}').collect();
+                    char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?
+                }
+                itself => itself,
+            },
+        });
+    }
+    (format!("{text:?}") == quoted).then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_comes_back_from_its_quoted_form_and_no_cut_one_does() {
+        let chars = [
+            'a',
+            'u',
+            '{',
+            '}',
+            '\\',
+            '"',
+            '\'',
+            '\0',
+            '\n',
+            '\r',
+            '\t',
+            '\u{7f}',
+            '\u{301}',
+            'é',
+            '\u{10ffff}',
+        ];
+        for number in 0..chars.len().pow(3) {
+            let name = String::from_iter((0..3).map(|at| chars[number / chars.len().pow(at) % chars.len()]));
+            let quoted = format!("{name:?}");
+            assert_eq!(unquote(&quoted), Some(name));
+            assert!(quoted.char_indices().all(|(at, _)| unquote(&quoted[..at]).is_none()), "{quoted}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The segments that hold the logs, in a directory beside sled's files.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+
+use openraft_adapters::{RaftTypeConfig, StorageError};
+use openraft_log_store::system::sync_dir;
+use openraft_log_store::{LogOptions, LogStore, OpenError as LogError};
+
+use crate::directory::error::OpenError;
+use crate::directory::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
+use crate::directory::marker::EVIDENCE;
+use crate::directory::names;
+
+/// The directory of the segments.
+pub(crate) fn dir(store: &Path) -> PathBuf {
+    store.join(names::LOG)
+}
+
+/// Removes the segments, if there are any.
+pub(crate) fn remove(store: &Path) -> Result<(), OpenError> {
+    let removed = match fs::remove_dir_all(dir(store)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        removed => removed.and_then(|()| sync_dir(store)),
+    };
+    removed.map_err(|e| OpenError::io(store, "removing the segments of the log", e))
+}
+
+/// Opens the segments of a directory of this format; `None` if nothing is left of them.
+pub(crate) fn open<C: RaftTypeConfig>(
+    store: &Path,
+    format: u32,
+    read_only: bool,
+) -> Result<Option<LogStore<C>>, OpenError> {
+    let mut options = LogOptions::default();
+    options.create_if_missing = false;
+    options.demand_evidence = format >= EVIDENCE;
+    let open = if read_only { LogStore::open_read_only } else { LogStore::open };
+    match when_free(|| open(&dir(store), options.clone())) {
+        Err(LogError::Missing { .. }) => Ok(None),
+        opened => opened.map(Some).map_err(|error| OpenError::of_log(store, error)),
+    }
+}
+
+/// Begins a new log in `place`, which has none, for the store in `store`.
+pub(crate) fn create<C: RaftTypeConfig>(store: &Path, place: &Path) -> Result<LogStore<C>, OpenError> {
+    let created = when_free(|| LogStore::open(&dir(place), LogOptions::default()));
+    created.map_err(|error| OpenError::of_log(store, error))
+}
+
+/// Removes the log's evidence, which release 0.2.0 does not keep up.
+pub(crate) fn remove_evidence<C: RaftTypeConfig>(store: &Path) -> Result<(), OpenError> {
+    when_free(|| LogStore::<C>::remove_evidence(&dir(store))).map_err(|error| OpenError::of_log(store, error))
+}
+
+/// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle of this process can
+/// still wind up.
+fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
+    for _ in 0..WIND_UP_TRIES {
+        match call() {
+            Err(LogError::InUse { .. }) => thread::sleep(WIND_UP_PAUSE),
+            result => return result,
+        }
+    }
+    call()
+}
+
+/// Marks the logs as set back, and blocks until this is durable.
+pub(crate) fn mark_set_back<C: RaftTypeConfig>(logs: &LogStore<C>) -> Result<(), StorageError> {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    // The caller may be a task of tokio, whose budget would never be renewed here.
+    let mut marking = pin!(tokio::task::coop::unconstrained(logs.mark_set_back()));
+    loop {
+        match marking.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => return result,
+            Poll::Pending => thread::park(),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The directory `snapshots/` of a store: each file is a snapshot, and its name says of which group. `GROUP-NUMBER` is complete,
+//! `GROUP-NUMBER.part` is being written, or waits to be installed.
+//!
+//! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more counts.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use litemap::LiteMap;
+use openraft_adapters::RaftTypeConfig;
+use openraft_log_store::system::sync_dir;
+
+use super::file::SnapshotFile;
+use crate::directory::disk::Disk;
+use crate::directory::{files, names};
+
+/// What a start finds in the directory.
+pub(crate) struct Snapshots<C: RaftTypeConfig> {
+    pub(crate) found: LiteMap<u64, Found<C>>,
+    /// The snapshots that are lost, in words.
+    pub(crate) damage: Vec<String>,
+    /// The files that are not needed.
+    obsolete: Vec<PathBuf>,
+}
+
+/// What a start finds of a group.
+pub(crate) struct Found<C: RaftTypeConfig> {
+    /// `None` if the snapshot is lost.
+    pub(crate) current: Option<SnapshotFile<C>>,
+    /// The greatest number in use.
+    pub(crate) number: u64,
+}
+
+pub(crate) fn dir(store: &Path) -> PathBuf {
+    store.join(names::SNAPSHOTS)
+}
+
+pub(crate) fn path(store: &Path, group: u64, number: u64) -> PathBuf {
+    dir(store).join(format!("{group}-{number}"))
+}
+
+/// Removes the directory with all snapshots.
+pub(crate) fn remove(store: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir(store)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_dir(store)),
+    }
+}
+
+/// The group and the number in the name of a complete snapshot.
+fn numbers(path: &Path) -> Option<(u64, u64)> {
+    let (group, number) = path.file_name()?.to_str()?.split_once('-')?;
+    Some((group.parse().ok()?, number.parse().ok()?))
+}
+
+/// Removes the complete snapshots of `group`. It is durable when this returns.
+pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Result<()> {
+    let dir = dir(store);
+    for path in files::list(&dir, |name| numbers(Path::new(name)).is_some_and(|(of, _)| of == group))? {
+        disk.remove(&path)?;
+    }
+    disk.sync_dir(&dir)
+}
+
+/// Finds the current snapshot of each group, and removes all others.
+pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+    disk.create_dir(&dir(store))?;
+    // An earlier process may have been killed after it had renamed a file, and before this.
+    disk.sync_dir(&dir(store))?;
+    let snapshots = survey(disk, store)?;
+    snapshots.obsolete.iter().try_for_each(|path| disk.remove(path))?;
+    Ok(snapshots)
+}
+
+/// Finds the current snapshot of each group, and changes nothing.
+pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+    let paths = match files::list(&dir(store), |_| true) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        paths => paths?,
+    };
+    let (mut found, mut lost, mut obsolete) = (LiteMap::<u64, Found<C>>::new(), Vec::new(), Vec::new());
+    for path in paths {
+        let Some((group, number)) = numbers(&path) else {
+            if path.extension().is_some_and(|extension| extension == "part") {
+                obsolete.push(path);
+            }
+            continue;
+        };
+        let of_group = found.entry(group).or_insert(Found { current: None, number });
+        of_group.number = number.max(of_group.number);
+        let snapshot = match SnapshotFile::read(disk.clone(), &File::open(&path)?, path.clone()) {
+            Ok(snapshot) => snapshot,
+            Err(error) => {
+                tracing::error!(path = %path.display(), %error, "a snapshot is damaged and is not used");
+                lost.push((group, path, error));
+                continue;
+            }
+        };
+        // Of two that cover the same, the later one counts: it may have replaced one that was damaged.
+        let rank =
+            |snapshot: &SnapshotFile<C>| (snapshot.manifest.meta.last_log_id, numbers(snapshot.path()));
+        let other = match &of_group.current {
+            Some(current) if rank(current) > rank(&snapshot) => Some(snapshot),
+            _ => of_group.current.replace(snapshot),
+        };
+        obsolete.extend(other.map(|other| other.path().to_owned()));
+    }
+    // Keep a damaged snapshot until its group has a later one that is intact: the disk may read it again.
+    let mut damage = Vec::new();
+    for (group, path, error) in lost {
+        if found[&group].current.as_ref().is_some_and(|current| numbers(current.path()) > numbers(&path)) {
+            obsolete.push(path);
+        } else {
+            damage.push(format!("the snapshot {} of group {group} is damaged: {error}", path.display()));
+        }
+    }
+    Ok(Snapshots { found, damage, obsolete })
+}

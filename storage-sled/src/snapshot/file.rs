@@ -1,0 +1,301 @@
+//! The format of a snapshot's file. A snapshot is complete when its file has its final name; before that, the name ends with
+//! `.part`.
+//!
+//! | part of the file | content |
+//! |---|---|
+//! | chunks | 64 KiB of the snapshot each, the last one less, and after each a CRC-32 of its number and its bytes |
+//! | manifest | the description and the length of the snapshot, in postcard |
+//! | foot | 16 bytes: the length of the manifest, its CRC-32, and `raftsnap` |
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+use std::{io, mem, thread};
+
+use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
+use openraft_log_store::system::{locked, read_at};
+use serde::{Deserialize, Serialize};
+
+use crate::db::format::{self, Damage};
+use crate::directory::disk::{Disk, DiskFile, with_descriptor};
+
+/// The content in a chunk, in bytes.
+const CHUNK: usize = 64 << 10;
+/// The checksum after it.
+const SUM: usize = 4;
+const FOOT: usize = 16;
+const LAST_BYTES: &[u8; 8] = b"raftsnap";
+/// How much content is written at once, in bytes.
+pub(crate) const WRITE_BYTES: usize = 256 << 10;
+/// The file is synced after this many bytes. With more, a sync of the log would have to wait longer.
+const SYNC_BYTES: usize = 512 << 10;
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Manifest<C: RaftTypeConfig> {
+    pub(crate) meta: SnapshotMetaOf<C>,
+    pub(crate) len: u64,
+    pub(crate) chunk_bytes: u64,
+}
+
+impl<C: RaftTypeConfig> Manifest<C> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
+        let manifest: Self = format::decode(bytes)?;
+        match manifest.chunk_bytes {
+            0 => Err(Damage::Decode("its chunks have no size".to_owned())),
+            _ => Ok(manifest),
+        }
+    }
+}
+
+fn checksum(chunk: u64, content: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&chunk.to_le_bytes());
+    hasher.update(content);
+    hasher.finalize()
+}
+
+/// Turns the content of a snapshot into the bytes of its file.
+#[derive(Default)]
+pub(crate) struct Encoder {
+    len: u64,
+    /// The content that does not fill a chunk yet.
+    rest: Vec<u8>,
+    /// Whether `rest` was damaged where it was read.
+    damaged: bool,
+    chunks: u64,
+    /// What is to be written to the file.
+    out: Vec<u8>,
+}
+
+impl Encoder {
+    pub(crate) fn add(&mut self, mut content: &[u8]) {
+        self.len += content.len() as u64;
+        while !content.is_empty() {
+            let (now, later) = content.split_at(content.len().min(CHUNK - self.rest.len()));
+            self.rest.extend_from_slice(now);
+            content = later;
+            if self.rest.len() == CHUNK {
+                self.end_chunk();
+            }
+        }
+    }
+
+    fn end_chunk(&mut self) {
+        let sum = checksum(self.chunks, &self.rest);
+        let sum = if mem::take(&mut self.damaged) { !sum } else { sum };
+        self.out.extend_from_slice(&self.rest);
+        self.out.extend_from_slice(&sum.to_le_bytes());
+        self.rest.clear();
+        self.chunks += 1;
+    }
+
+    pub(crate) fn finish<C: RaftTypeConfig>(&mut self, meta: SnapshotMetaOf<C>) -> Manifest<C> {
+        if !self.rest.is_empty() {
+            self.end_chunk();
+        }
+        let manifest = Manifest { meta, len: self.len, chunk_bytes: CHUNK as u64 };
+        let encoded = format::encode(&manifest);
+        self.out.extend_from_slice(&encoded);
+        self.out.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
+        self.out.extend_from_slice(&crc32fast::hash(&encoded).to_le_bytes());
+        self.out.extend_from_slice(LAST_BYTES);
+        manifest
+    }
+
+    /// The bytes that were not written to a file.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.out
+    }
+}
+
+/// Why a part of a file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Damaged(#[from] Damage),
+}
+
+/// Reads bytes at a position of a file.
+pub(crate) type Read<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<()>;
+
+/// Reads the manifest of a file that has `len` bytes.
+pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Manifest<C>, FileError> {
+    let foot_at = len.checked_sub(FOOT as u64).ok_or(Damage::Short)?;
+    let mut foot = [0; FOOT];
+    read(&mut foot, foot_at)?;
+    let number = |at: usize| u32::from_le_bytes([foot[at], foot[at + 1], foot[at + 2], foot[at + 3]]);
+    let (size, stored) = (u64::from(number(0)), number(4));
+    if foot[8..] != *LAST_BYTES || size > foot_at {
+        return Err(Damage::Decode("it has another end".to_owned()).into());
+    }
+    let mut encoded = vec![0; size as usize];
+    read(&mut encoded, foot_at - size)?;
+    let computed = crc32fast::hash(&encoded);
+    if stored != computed {
+        return Err(Damage::Checksum { stored, computed }.into());
+    }
+    let manifest = Manifest::<C>::decode(&encoded)?;
+    let sums = manifest.len.div_ceil(CHUNK as u64) * SUM as u64;
+    if manifest.chunk_bytes != CHUNK as u64 || manifest.len.checked_add(sums) != Some(foot_at - size) {
+        return Err(Damage::Short.into());
+    }
+    Ok(manifest)
+}
+
+/// Reads from a snapshot of `len` bytes what is between `from` and `end`. An error comes with the number of the chunk.
+pub(crate) fn content(len: u64, from: u64, end: u64, read: Read<'_>) -> Result<Vec<u8>, (u64, FileError)> {
+    let mut out = Vec::with_capacity(end.saturating_sub(from) as usize);
+    let mut bytes = vec![0; CHUNK + SUM];
+    let mut at = from;
+    while at < end {
+        let chunk = at / CHUNK as u64;
+        let begin = chunk * CHUNK as u64;
+        let size = (len - begin).min(CHUNK as u64) as usize;
+        read(&mut bytes[..size + SUM], chunk * (CHUNK + SUM) as u64)
+            .map_err(|error| (chunk, error.into()))?;
+        let (content, sum) = bytes[..size + SUM].split_at(size);
+        let stored = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
+        let computed = checksum(chunk, content);
+        if stored != computed {
+            return Err((chunk, Damage::Checksum { stored, computed }.into()));
+        }
+        let until = (end - begin).min(size as u64);
+        out.extend_from_slice(&content[(at - begin) as usize..until as usize]);
+        at = begin + until;
+    }
+    Ok(out)
+}
+
+/// The name of an incomplete snapshot.
+fn part(path: &Path) -> PathBuf {
+    path.with_extension("part")
+}
+
+/// A file that is being written. It is removed if it is dropped before it is finished. All functions block.
+pub(crate) struct FileWriter {
+    encoder: Encoder,
+    disk: Arc<dyn Disk>,
+    file: Box<dyn DiskFile>,
+    path: PathBuf,
+    written: u64,
+    unsynced: usize,
+    finished: bool,
+}
+
+impl FileWriter {
+    /// Begins a snapshot that will have the name `path`.
+    pub(crate) fn create(disk: Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
+        let file = disk.create(&part(&path), None)?;
+        Ok(Self { encoder: Encoder::default(), disk, file, path, written: 0, unsynced: 0, finished: false })
+    }
+
+    pub(crate) fn write(&mut self, content: &[u8]) -> io::Result<()> {
+        for piece in content.chunks(WRITE_BYTES) {
+            self.encoder.add(piece);
+            self.write_out()?;
+        }
+        Ok(())
+    }
+
+    /// Writes content that was damaged where it was read. Its chunks are damaged in this file, too.
+    pub(crate) fn write_damaged(&mut self, content: &[u8]) -> io::Result<()> {
+        let mut content = content;
+        while !content.is_empty() {
+            let (now, later) = content.split_at(content.len().min(CHUNK - self.encoder.rest.len()));
+            self.encoder.damaged = true;
+            self.encoder.add(now);
+            content = later;
+        }
+        self.write_out()
+    }
+
+    fn write_out(&mut self) -> io::Result<()> {
+        self.file.write_at(&self.encoder.out, self.written)?;
+        self.written += self.encoder.out.len() as u64;
+        self.unsynced += self.encoder.out.len();
+        self.encoder.out.clear();
+        if self.unsynced >= SYNC_BYTES {
+            self.unsynced = 0;
+            let begun = Instant::now();
+            self.file.sync_data()?;
+            // The log gets the disk for as long as this had it.
+            thread::sleep(begun.elapsed());
+        }
+        Ok(())
+    }
+
+    /// Writes the rest, and makes the file durable. It still has the name of an incomplete snapshot.
+    pub(crate) fn finish<C: RaftTypeConfig>(
+        mut self,
+        meta: SnapshotMetaOf<C>,
+    ) -> io::Result<SnapshotFile<C>> {
+        let manifest = self.encoder.finish(meta);
+        self.write_out()?;
+        self.file.sync_all()?;
+        self.finished = true;
+        let (disk, path) = (self.disk.clone(), mem::take(&mut self.path));
+        Ok(SnapshotFile { manifest, disk, path, installed: Mutex::new(false) })
+    }
+}
+
+impl Drop for FileWriter {
+    fn drop(&mut self) {
+        if !self.finished {
+            remove(&*self.disk, &part(&self.path));
+        }
+    }
+}
+
+/// A snapshot whose file is complete. The file is not kept open: a node can have many groups. All functions block.
+pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
+    pub(crate) manifest: Manifest<C>,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// Whether the file has its final name. Locked while it is renamed and while it is opened.
+    installed: Mutex<bool>,
+}
+
+impl<C: RaftTypeConfig> SnapshotFile<C> {
+    /// Reads the manifest of the installed snapshot `path`.
+    pub(crate) fn read(disk: Arc<dyn Disk>, file: &File, path: PathBuf) -> Result<Self, FileError> {
+        let manifest = manifest(file.metadata()?.len(), &|bytes, at| read_at(file, bytes, at))?;
+        Ok(Self { manifest, disk, path, installed: Mutex::new(true) })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn open(&self) -> io::Result<File> {
+        with_descriptor(|| {
+            let installed = locked(&self.installed);
+            if *installed { File::open(&self.path) } else { File::open(part(&self.path)) }
+        })
+    }
+
+    /// Gives the file its final name. This is atomic, and durable when it returns.
+    pub(crate) fn install(&self) -> io::Result<()> {
+        let mut installed = locked(&self.installed);
+        self.disk.rename(&part(&self.path), &self.path)?;
+        *installed = true;
+        drop(installed);
+        self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
+    }
+
+    /// Removes the file. Whoever has it open can still read it.
+    pub(crate) fn remove(&self) {
+        let installed = *locked(&self.installed);
+        remove(&*self.disk, &if installed { self.path.clone() } else { part(&self.path) });
+    }
+}
+
+/// Removes a file that is not needed. If this fails, the next start removes it.
+fn remove(disk: &dyn Disk, path: &Path) {
+    if let Err(error) = disk.remove(path) {
+        tracing::warn!(path = %path.display(), %error, "a snapshot that is not needed could not be removed");
+    }
+}

@@ -1,0 +1,200 @@
+//! Writes snapshots to files, and reads them from any offset, on tokio's blocking threads.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+use std::{io, mem};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf, SnapshotSource, StorageError};
+use openraft_log_store::system::{in_background, is_shortage, read_at};
+
+use super::dir as snapshot_dir;
+use super::file::{self, FileWriter, WRITE_BYTES};
+use super::stored::Stored;
+use crate::db::shared::SharedStore;
+use crate::directory::disk::SHORTAGE_PAUSE;
+use crate::handle::Handle;
+
+enum OutputFile {
+    /// It gets this name.
+    Missing(PathBuf),
+    Open(FileWriter),
+    /// A write has failed, or the caller did not wait for it.
+    Lost,
+}
+
+impl OutputFile {
+    /// The file for the next write, if the disk has room for it.
+    fn open(self, shared: &SharedStore, caller: &Weak<()>) -> io::Result<FileWriter> {
+        let (room, needed) = (shared.room(), shared.limits.room_for_snapshot());
+        if room < needed {
+            let (left, needed) = (room >> 20, needed >> 20);
+            return Err(io::Error::other(format!("the disk has {left} MiB left, and must have {needed}")));
+        }
+        match self {
+            Self::Missing(path) => create(shared, &path, caller),
+            Self::Open(file) => Ok(file),
+            Self::Lost => Err(io::Error::other("an earlier write to it was not completed")),
+        }
+    }
+}
+
+/// Creates the file. While the disk has no inode for it, this waits for as long as the `caller` does.
+fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<FileWriter> {
+    let mut told = false;
+    loop {
+        match FileWriter::create(shared.disk.clone(), path.to_owned()) {
+            Err(error) if is_shortage(&error) && caller.strong_count() > 0 => {
+                if !mem::replace(&mut told, true) {
+                    tracing::error!(path = %path.display(), %error, "the disk takes no new file: a snapshot waits for it");
+                }
+                std::thread::sleep(SHORTAGE_PAUSE);
+            }
+            created => return created,
+        }
+    }
+}
+
+/// A snapshot that is being written.
+pub(crate) struct Output<C: RaftTypeConfig> {
+    handle: Arc<Handle<C>>,
+    meta: SnapshotMetaOf<C>,
+    len: u64,
+    /// Small pieces gather here.
+    buffer: Vec<u8>,
+    file: OutputFile,
+}
+
+impl<C: RaftTypeConfig> Output<C> {
+    pub(crate) fn new(handle: Arc<Handle<C>>, path: PathBuf, meta: SnapshotMetaOf<C>) -> Self {
+        Self { handle, meta, len: 0, buffer: Vec::new(), file: OutputFile::Missing(path) }
+    }
+
+    pub(super) async fn write(&mut self, content: Bytes) -> Result<(), StorageError> {
+        self.len += content.len() as u64;
+        if self.buffer.len() + content.len() < WRITE_BYTES {
+            self.buffer.extend_from_slice(&content);
+            return Ok(());
+        }
+        let buffer = mem::take(&mut self.buffer);
+        let write = move |_: &SharedStore, mut file: FileWriter| {
+            file.write(&buffer)?;
+            file.write(&content)?;
+            Ok(file)
+        };
+        self.file = OutputFile::Open(self.with_file(write).await?);
+        Ok(())
+    }
+
+    /// Like [`write`](Self::write), but first checks that `offset` is the end of the content so far.
+    pub(super) async fn write_at(
+        &mut self,
+        what: &str,
+        offset: u64,
+        content: Bytes,
+    ) -> Result<(), StorageError> {
+        if offset != self.len {
+            return Err(StorageError::message(
+                format!("{what} snapshot {:?}", self.meta.snapshot_id),
+                format!("a chunk for offset {offset} came where {} was next", self.len),
+            ));
+        }
+        self.write(content).await
+    }
+
+    /// Writes the rest. The snapshot is durable when this returns, but it is not the current one.
+    pub(super) async fn finish(mut self) -> Result<Arc<Stored<C>>, StorageError> {
+        let (buffer, meta, handle) = (mem::take(&mut self.buffer), self.meta.clone(), self.handle.clone());
+        let finish = move |shared: &SharedStore, mut file: FileWriter| {
+            file.write(&buffer)?;
+            // This must come before the manifest, which contains the version.
+            shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
+            Ok(Stored::new(handle, file.finish(meta)?, false))
+        };
+        self.with_file(finish).await
+    }
+
+    /// Passes the file to `step`, on a blocking thread.
+    async fn with_file<R: Send + 'static>(
+        &mut self,
+        step: impl FnOnce(&SharedStore, FileWriter) -> io::Result<R> + Send + 'static,
+    ) -> Result<R, StorageError> {
+        let file = mem::replace(&mut self.file, OutputFile::Lost);
+        // It is dropped with this future.
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        let work = move |shared: &SharedStore| {
+            shared.check_writable()?;
+            file.open(shared, &caller).and_then(|file| step(shared, file)).map_err(|error| {
+                let dir = snapshot_dir::dir(&shared.dir);
+                StorageError::new(format!("writing a snapshot to {}", dir.display()), &error)
+            })
+        };
+        self.handle.blocking(work).await
+    }
+}
+
+impl<C: RaftTypeConfig> Drop for Output<C> {
+    fn drop(&mut self) {
+        if let OutputFile::Open(file) = mem::replace(&mut self.file, OutputFile::Lost) {
+            // This removes the file. The directory stays locked until then: the next process could use its name again.
+            let shared = self.handle.shared.clone();
+            in_background(move || {
+                drop(file);
+                drop(shared);
+            });
+        }
+    }
+}
+
+/// Reads a snapshot. Its file is not removed as long as this value exists.
+pub(crate) struct Source<C: RaftTypeConfig> {
+    group: u64,
+    stored: Arc<Stored<C>>,
+    /// Opened by the first read.
+    file: Arc<OnceLock<File>>,
+}
+
+impl<C: RaftTypeConfig> Source<C> {
+    pub(crate) fn new(group: u64, stored: Arc<Stored<C>>) -> Self {
+        Self { group, stored, file: Arc::default() }
+    }
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
+    fn len(&self) -> u64 {
+        self.stored.file.manifest.len
+    }
+
+    async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
+        let len = self.len();
+        let end = len.min(offset.saturating_add(max_bytes as u64));
+        let (group, snapshot, opened) = (self.group, self.stored.file.clone(), self.file.clone());
+        let failed = move |what: &str, cause: &dyn std::error::Error| {
+            StorageError::message(format!("reading {what} of group {group}"), cause)
+        };
+        let read = move |_: &SharedStore| {
+            let path = snapshot.path().display();
+            let file = match opened.get() {
+                Some(file) => file,
+                None => {
+                    let file =
+                        snapshot.open().map_err(|error| failed(&format!("the snapshot {path}"), &error))?;
+                    opened.get_or_init(|| file)
+                }
+            };
+            let content = file::content(len, offset, end, &|bytes, at| read_at(file, bytes, at));
+            let content = content
+                .map_err(|(chunk, error)| failed(&format!("chunk {chunk} of the snapshot {path}"), &error))?;
+            Ok(Bytes::from(content))
+        };
+        let read = self.stored.handle.blocking(read).await;
+        if read.is_err() {
+            self.stored.note_unreadable();
+        }
+        read
+    }
+}

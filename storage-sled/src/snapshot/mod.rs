@@ -1,0 +1,419 @@
+//! The snapshots of a group: the current one, and one that was received.
+//!
+//! A snapshot is removed when it is neither the current one nor waits to be installed, and no source reads it any more. What
+//! remains after a crash is removed when the store is opened.
+//!
+//! - `stored`: one complete snapshot.
+//! - `dir`, `file`: the names of the files, and their format.
+//! - `io`: writes and reads them on blocking threads.
+
+pub(crate) mod dir;
+pub(crate) mod file;
+mod io;
+mod stored;
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dir as snapshot_dir;
+use litemap::LiteMap;
+use openraft_adapters::{
+    RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
+};
+use openraft_log_store::system::locked;
+
+use crate::db::shared::SharedStore;
+use crate::handle::Handle;
+use dir::Found;
+use io::{Output, Source};
+use stored::Stored;
+
+struct SnapshotsState<C: RaftTypeConfig> {
+    current: Option<Arc<Stored<C>>>,
+    /// A snapshot that was received completely, but is not installed yet.
+    received: Option<Arc<Stored<C>>>,
+    next_number: u64,
+    /// Whether the opening has found only snapshots with a damaged description.
+    found_lost: bool,
+}
+
+struct Group<C: RaftTypeConfig> {
+    state: Mutex<SnapshotsState<C>>,
+    /// Locked while the current snapshot is replaced, which takes as long as the disk needs.
+    replacing: Mutex<()>,
+}
+
+impl<C: RaftTypeConfig> Group<C> {
+    fn new(current: Option<Arc<Stored<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
+        let state = Mutex::new(SnapshotsState { current, received: None, next_number, found_lost });
+        Arc::new(Self { state, replacing: Mutex::new(()) })
+    }
+}
+
+/// The snapshots of all groups.
+pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<Groups<C>>);
+
+struct Groups<C: RaftTypeConfig> {
+    known: LiteMap<u64, Arc<Group<C>>>,
+    /// The number of the first snapshot of any other group. No forgotten group has used it: a snapshot of one may still be read,
+    /// and then removes the file with its number.
+    first_number: u64,
+}
+
+impl<C: RaftTypeConfig> Registry<C> {
+    pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, Found<C>>) -> Self {
+        let mut groups = LiteMap::with_capacity(found.len());
+        for (group, Found { current, number }) in found {
+            let current = current.map(|file| Stored::new(handle.clone(), file, true));
+            let is_lost = current.is_none();
+            groups.insert(group, Group::new(current, number + 1, is_lost));
+        }
+        Self(Mutex::new(Groups { known: groups, first_number: 1 }))
+    }
+
+    pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {
+        let Groups { known, first_number } = &mut *locked(&self.0);
+        let of_group = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
+        SledSnapshots { handle: handle.clone(), group, of_group }
+    }
+
+    /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`SledSnapshots`].
+    pub(crate) fn forget_unused(&self) {
+        let Groups { known, first_number } = &mut *locked(&self.0);
+        known.retain(|_, group| {
+            if Arc::strong_count(group) > 1 {
+                return true;
+            }
+            let state = locked(&group.state);
+            *first_number = state.next_number.max(*first_number);
+            state.current.is_some() || state.received.is_some() || state.found_lost
+        });
+    }
+
+    /// The groups that have a current snapshot, in ascending order.
+    pub(crate) fn groups(&self) -> Vec<u64> {
+        let groups = &locked(&self.0).known;
+        groups.iter().filter(|(_, group)| locked(&group.state).current.is_some()).map(|(id, _)| *id).collect()
+    }
+}
+
+/// The snapshots of one group, for a state machine. It is cheap to clone. The store stays open as long as a clone
+/// exists.
+pub struct SledSnapshots<C: RaftTypeConfig> {
+    handle: Arc<Handle<C>>,
+    group: u64,
+    of_group: Arc<Group<C>>,
+}
+
+impl<C: RaftTypeConfig> Clone for SledSnapshots<C> {
+    fn clone(&self) -> Self {
+        Self { handle: self.handle.clone(), group: self.group, of_group: self.of_group.clone() }
+    }
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for SledSnapshots<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SledSnapshots(group {} in {})", self.group, self.handle.shared.dir.display())
+    }
+}
+
+impl<C: RaftTypeConfig> SledSnapshots<C> {
+    /// The current snapshot. Its content can still be read if a newer snapshot replaces it.
+    pub fn current(&self) -> Option<Snapshot<C>> {
+        locked(&self.of_group.state).current.clone().map(|stored| self.snapshot_of(stored))
+    }
+
+    /// Whether the group has had a snapshot whose description cannot be read any more, and has no other.
+    pub fn is_lost(&self) -> bool {
+        let state = locked(&self.of_group.state);
+        state.found_lost && state.current.is_none()
+    }
+
+    /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine restores it
+    /// before it calls [`install`](Self::install).
+    pub fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
+        let received = locked(&self.of_group.state).received.clone();
+        received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
+    }
+
+    fn snapshot_of(&self, stored: Arc<Stored<C>>) -> Snapshot<C> {
+        Snapshot { meta: stored.meta().clone(), source: Box::new(Source::new(self.group, stored)) }
+    }
+
+    /// Writes a snapshot. When this returns, it is durable and is the current one. But if the current snapshot covers
+    /// more, that one stays, and the new one is removed.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be written. The current one stays.
+    pub async fn write(&self, meta: SnapshotMetaOf<C>, content: Bytes) -> Result<(), StorageError> {
+        let mut writer = self.writer(meta);
+        writer.write(content).await?;
+        writer.finish().await
+    }
+
+    /// Returns a writer for a snapshot of this node's own state. If the writer is dropped before it has finished, what
+    /// it has written is removed.
+    pub fn writer(&self, meta: SnapshotMetaOf<C>) -> SnapshotWriter<C> {
+        SnapshotWriter::new(self.clone(), self.output(meta))
+    }
+
+    /// Returns a sink for the snapshot `meta`, which another node is about to send.
+    pub fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
+        Box::new(Sink::new(self.clone(), self.output(meta.clone())))
+    }
+
+    fn output(&self, meta: SnapshotMetaOf<C>) -> Output<C> {
+        let number = {
+            let mut state = locked(&self.of_group.state);
+            state.next_number += 1;
+            state.next_number - 1
+        };
+        let path = snapshot_dir::path(&self.handle.shared.dir, self.group, number);
+        Output::new(self.handle.clone(), path, meta)
+    }
+
+    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this snapshot is the
+    /// current one, or the one before it. The change is durable when this returns. It also replaces a current one with the
+    /// same description, which may be damaged. If none was received since `meta` became the current one, nothing changes.
+    ///
+    /// # Errors
+    /// If this snapshot was not received completely since the store was opened, if the write fails, or if the current one
+    /// covers more and can be read. If a read of the current one has failed, an older snapshot replaces it: with the log behind
+    /// that one, the node has its whole state again.
+    ///
+    /// # Cancellation
+    /// If the future is dropped after it was polled, the snapshot still becomes the current one.
+    pub async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        let (this, meta) = (self.clone(), meta.clone());
+        self.replace(move |shared| {
+            let refused = |reason: &str| {
+                let action = format!("installing snapshot {:?} of group {}", meta.snapshot_id, this.group);
+                Err(StorageError::message(action, reason))
+            };
+            let (received, current) = {
+                let mut state = locked(&this.of_group.state);
+                let current = state.current.as_ref().is_some_and(|current| *current.meta() == meta);
+                (state.received.take_if(|stored| *stored.meta() == meta), current)
+            };
+            match received {
+                None if current => Ok(()),
+                None => refused("it has not been received, or not since the store was opened"),
+                Some(received) => match this.make_current(shared, received, true)? {
+                    true => Ok(()),
+                    false => refused("the current snapshot covers more"),
+                },
+            }
+        })
+        .await
+    }
+
+    /// Makes a snapshot of this node's own state the current one, unless the current one covers more.
+    pub(crate) async fn keep_written(&self, stored: Arc<Stored<C>>) -> Result<(), StorageError> {
+        let this = self.clone();
+        self.replace(move |shared| this.make_current(shared, stored, false).map(drop)).await
+    }
+
+    /// Keeps a received snapshot until it is installed. It replaces one that was received before.
+    pub(crate) fn keep_received(&self, stored: Arc<Stored<C>>) {
+        let old = locked(&self.of_group.state).received.replace(stored);
+        drop(old);
+    }
+
+    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no current one. No state
+    /// machine may use them any more.
+    ///
+    /// # Errors
+    /// If they cannot be removed.
+    pub async fn remove_all(&self) -> Result<(), StorageError> {
+        let this = self.clone();
+        self.replace(move |shared| {
+            let old = {
+                let mut state = locked(&this.of_group.state);
+                state.found_lost = false;
+                (state.current.take(), state.received.take())
+            };
+            snapshot_dir::remove_group(&*shared.disk, &shared.dir, this.group)
+                .map_err(|error| failed(shared, "removing", &error))?;
+            drop(old);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `step` on a blocking thread, and no other one for this group meanwhile.
+    async fn replace(
+        &self,
+        step: impl FnOnce(&SharedStore) -> Result<(), StorageError> + Send + 'static,
+    ) -> Result<(), StorageError> {
+        let of_group = self.of_group.clone();
+        let step = move |shared: &SharedStore| {
+            shared.check_writable()?;
+            let _replacing = locked(&of_group.replacing);
+            step(shared)
+        };
+        self.handle.blocking(step).await
+    }
+
+    /// Makes a complete snapshot the current one. If the current one covers more, changes nothing and returns `false`, unless
+    /// the new one was received and the current one cannot be read.
+    fn make_current(
+        &self,
+        shared: &SharedStore,
+        stored: Arc<Stored<C>>,
+        was_received: bool,
+    ) -> Result<bool, StorageError> {
+        let state = &self.of_group.state;
+        let stays = |current: &Arc<Stored<C>>| {
+            let is_useless = was_received && current.unreadable.load(Ordering::Acquire);
+            current.meta().last_log_id > stored.meta().last_log_id && !is_useless
+        };
+        if locked(state).current.as_ref().is_some_and(stays) {
+            return Ok(false);
+        }
+        stored.file.install().map_err(|error| failed(shared, "installing", &error))?;
+        stored.current.store(true, Ordering::Release);
+        let old = locked(state).current.replace(stored);
+        if let Some(old) = old {
+            old.current.store(false, Ordering::Release);
+        }
+        Ok(true)
+    }
+}
+
+fn failed(shared: &SharedStore, action: &str, error: &std::io::Error) -> StorageError {
+    StorageError::new(format!("{action} a snapshot in {}", shared.dir.display()), error)
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> SnapshotStore<C> for SledSnapshots<C> {
+    fn current(&self) -> Option<Snapshot<C>> {
+        SledSnapshots::current(self)
+    }
+
+    fn writer(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
+        Box::new(SledSnapshots::writer(self, meta.clone()))
+    }
+
+    fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
+        SledSnapshots::sink(self, meta)
+    }
+
+    fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
+        SledSnapshots::received(self, meta)
+    }
+
+    async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        SledSnapshots::install(self, meta).await
+    }
+}
+
+/// Writes a snapshot of this node's own state, in pieces of any size. See [`SledSnapshots::writer`].
+pub struct SnapshotWriter<C: RaftTypeConfig> {
+    snapshots: SledSnapshots<C>,
+    output: Output<C>,
+}
+
+impl<C: RaftTypeConfig> SnapshotWriter<C> {
+    pub(crate) fn new(snapshots: SledSnapshots<C>, output: Output<C>) -> Self {
+        Self { snapshots, output }
+    }
+
+    /// Adds `content` at the end. If the disk is slow, this waits for it.
+    ///
+    /// # Errors
+    /// If the store fails. Drop the writer then.
+    pub async fn write(&mut self, content: Bytes) -> Result<(), StorageError> {
+        self.output.write(content).await
+    }
+
+    /// Completes the snapshot after its last piece. When this returns, it is durable and is the current one, unless the
+    /// current one covers more.
+    ///
+    /// # Errors
+    /// If the snapshot could not be made durable. The current one stays.
+    pub async fn finish(self) -> Result<(), StorageError> {
+        let stored = self.output.finish().await?;
+        self.snapshots.keep_written(stored).await
+    }
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> SnapshotSink for SnapshotWriter<C> {
+    async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
+        self.output.write_at("writing", offset, chunk).await
+    }
+
+    async fn finish(self: Box<Self>) -> Result<(), StorageError> {
+        SnapshotWriter::finish(*self).await
+    }
+
+    async fn abort(self: Box<Self>) {
+        // `Output` removes its file when it is dropped.
+    }
+}
+
+/// Receives a snapshot from another node.
+pub(crate) struct Sink<C: RaftTypeConfig> {
+    snapshots: SledSnapshots<C>,
+    output: Output<C>,
+}
+
+impl<C: RaftTypeConfig> Sink<C> {
+    pub(crate) fn new(snapshots: SledSnapshots<C>, output: Output<C>) -> Self {
+        Self { snapshots, output }
+    }
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> SnapshotSink for Sink<C> {
+    async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
+        self.output.write_at("receiving", offset, chunk).await
+    }
+
+    async fn finish(self: Box<Self>) -> Result<(), StorageError> {
+        let stored = self.output.finish().await?;
+        self.snapshots.keep_received(stored);
+        Ok(())
+    }
+
+    async fn abort(self: Box<Self>) {
+        // `Output` removes its file when it is dropped.
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::GroupStore;
+
+    use super::*;
+    use crate::{SledOptions, SledStore};
+
+    openraft_adapters::declare_raft_types!(T: D = Vec<u8>);
+
+    #[tokio::test]
+    async fn a_group_that_was_cleared_is_forgotten_and_the_numbers_of_its_files_are_not_used_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
+        let known = || locked(&store.snapshots.0).known.keys().copied().collect::<Vec<_>>();
+        let next_number = |group| locked(&store.snapshots(group).of_group.state).next_number;
+        let meta = SnapshotMetaOf::<T> {
+            last_log_id: None,
+            membership: Default::default(),
+            snapshot_id: "a".to_owned(),
+        };
+        for group in [7, 8] {
+            store.snapshots(group).write(meta.clone(), "state".into()).await.unwrap();
+        }
+        let (unused, in_use) = (next_number(7), store.snapshots(9));
+        store.clear(7).await.unwrap();
+        store.clear(9).await.unwrap();
+        assert_eq!(known(), [8, 9]);
+        drop(in_use);
+        store.clear(8).await.unwrap();
+        assert!(known().is_empty());
+        assert!(next_number(7) >= unused);
+    }
+}

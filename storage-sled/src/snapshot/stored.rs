@@ -1,0 +1,49 @@
+//! `Stored`: a complete snapshot, whose file is removed when it is neither current nor in use.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
+use openraft_log_store::system::in_background;
+
+use super::file::SnapshotFile;
+use crate::handle::Handle;
+
+/// A complete snapshot.
+pub(crate) struct Stored<C: RaftTypeConfig> {
+    pub(crate) handle: Arc<Handle<C>>,
+    pub(crate) file: Arc<SnapshotFile<C>>,
+    /// Whether this is the current snapshot. Otherwise its file is removed when this value is dropped.
+    pub(super) current: AtomicBool,
+    /// Whether a read of its content has failed.
+    pub(super) unreadable: AtomicBool,
+}
+
+impl<C: RaftTypeConfig> Stored<C> {
+    pub(crate) fn new(handle: Arc<Handle<C>>, file: SnapshotFile<C>, current: bool) -> Arc<Self> {
+        let (file, current) = (Arc::new(file), AtomicBool::new(current));
+        Arc::new(Self { handle, file, current, unreadable: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn meta(&self) -> &SnapshotMetaOf<C> {
+        &self.file.manifest.meta
+    }
+
+    /// Notes that a read of its content has failed.
+    pub(crate) fn note_unreadable(&self) {
+        self.unreadable.store(true, Ordering::Release);
+    }
+}
+
+impl<C: RaftTypeConfig> Drop for Stored<C> {
+    fn drop(&mut self) {
+        if !self.current.load(Ordering::Acquire) {
+            // The directory stays locked until the file is removed: the next process could use its name again.
+            let (file, shared) = (self.file.clone(), self.handle.shared.clone());
+            in_background(move || {
+                file.remove();
+                drop(shared);
+            });
+        }
+    }
+}
