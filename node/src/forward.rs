@@ -95,7 +95,7 @@ impl Forwarder {
 
     /// Asks the node at `address` for the JSON at `path`.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
-        let request = Request::new(Method::GET, path);
+        let request = of_a_peer(Method::GET, path);
         self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
     }
 
@@ -117,7 +117,7 @@ impl Forwarder {
         message: &(impl Serialize + Sync),
         within: Duration,
     ) -> Found<T> {
-        let request = Request::new(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
+        let request = of_a_peer(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
         self.questions.ask_once_connected(address, request, within).await.into()
     }
 

@@ -82,7 +82,7 @@ impl Holdings {
         match forwarder.ask(address, HOLDINGS_PATH).await {
             Found::Node(holdings) => Some(*holdings),
             Found::Other => Self::of_an_earlier_release(forwarder, address).await,
-            Found::Nobody | Found::Silent | Found::Closed => None,
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => None,
         }
     }
 
@@ -93,7 +93,7 @@ impl Holdings {
             Found::Node(groups) => *groups,
             // Release 0.1.0 has no groups.
             Found::Other => Vec::new(),
-            Found::Nobody | Found::Silent | Found::Closed => return None,
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => return None,
         };
         let number = |hex: &str| u128::from_str_radix(hex, 16).ok();
         Some(Self {

@@ -196,6 +196,9 @@ impl Survivor {
             Found::Closed => Some(format!(
                 "a node that requires TLS or a token runs at {address}, the address of node {id}"
             )),
+            Found::Unavailable(reason) => {
+                Some(format!("a node runs at {address}, the address of node {id}, and answers: {reason}"))
+            }
             // A new node that waits there for its cluster holds nothing of the old one.
             Found::Node(_) | Found::Other | Found::Nobody => None,
         }

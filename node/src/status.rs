@@ -249,6 +249,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 Found::Nobody => "nobody listens at its address".to_owned(),
                 Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
                 Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
+                Found::Unavailable(reason) => reason,
                 Found::Other => "something else is at its address".to_owned(),
             };
             FoundNode { id, address, status: None, error: Some(error) }

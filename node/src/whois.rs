@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hyper::StatusCode;
+use openraft_client::api::ErrorBody;
 use openraft_client::exchange::{Answer, NoAnswer};
 use serde::de::DeserializeOwned;
 
@@ -20,6 +22,8 @@ pub(crate) enum Found<T = NodeStatus> {
     Silent,
     /// A node that requires TLS or a token, and was asked without.
     Closed,
+    /// A node that cannot answer now, for example one of an earlier release whose connections are all in use. With its reason.
+    Unavailable(String),
     /// Something that is no node of this library, or a node that does not know the question.
     Other,
 }
@@ -28,6 +32,9 @@ impl<T: DeserializeOwned> From<Result<Answer, NoAnswer>> for Found<T> {
     fn from(asked: Result<Answer, NoAnswer>) -> Self {
         match asked {
             Ok(answer) if answer.requires_tls() || answer.requires_token() => Self::Closed,
+            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
+                ErrorBody::of(&answer.body).map_or(Self::Other, |error| Self::Unavailable(error.message))
+            }
             Ok(answer) => serde_json::from_slice(&answer.body).map_or(Self::Other, Self::Node),
             Err(NoAnswer::NotSent(_)) => Self::Nobody,
             Err(NoAnswer::Silent(_)) => Self::Silent,

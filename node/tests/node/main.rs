@@ -16,6 +16,8 @@ mod closing;
 #[cfg(feature = "sled")]
 mod clusters;
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod crowded;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod group_troubles;
 #[cfg(feature = "sled")]
 mod groups;
