@@ -220,11 +220,16 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    /// Removes the note by which the node has joined again, once its store has a membership durably. What is applied is durable.
+    /// Removes the note by which the node has joined again, once its admission is applied, and so durable. Without the note, a
+    /// membership from before the admission would look like one after a removal.
     async fn forget_note(&self) {
-        if self.rejoining.is_possible() && self.raft.metrics().wait_for(|m| m.applied.is_some()).await.is_ok()
-        {
-            self.rejoining.forget(self.raft.replica().store_id).await;
+        let me = self.raft.replica();
+        let is_admitted = |m: &RaftMetrics<C>| {
+            let member = m.membership.membership.nodes().get(&me.node_id);
+            member.is_some_and(|member| member.store_id == me.store_id && Some(member.admitted) <= m.applied)
+        };
+        if self.rejoining.is_possible() && self.raft.metrics().wait_for(is_admitted).await.is_ok() {
+            self.rejoining.forget(me.store_id).await;
         }
     }
 

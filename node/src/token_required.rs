@@ -63,7 +63,7 @@ pub(crate) struct Requirement<C: NodeTypeConfig> {
     /// The membership in force at the start. A store learns only with its next write that an entry is committed, so this one counts
     /// as committed until another is in force.
     found: Option<LogId<u64>>,
-    /// Whether the node was started to join. If not, a membership without its id is one after its removal.
+    /// Whether the node may be joining. If not, a membership without its id is one after its removal.
     joins: bool,
     has_stopped_the_node: AtomicBool,
 }

@@ -112,7 +112,8 @@ impl<C: NodeTypeConfig> Settings<C> {
         let (listeners, raft) = starting.start_core(listeners, log, state_machine).await?;
         let versions =
             Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
-        let joins = note.is_some() || !starting.settings.join.is_empty();
+        // A node without a membership may be told to join later.
+        let joins = note.is_some() || !starting.settings.join.is_empty() || !raft.is_initialized();
         let token = Requirement::new(&raft, versions.clone(), joins);
         if starting.settings.token.is_none() && token.is_stated(&raft, &raft.metrics().borrow()) {
             // It may have ended already.

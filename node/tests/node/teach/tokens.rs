@@ -417,3 +417,22 @@ async fn a_node_that_needs_the_snapshot_of_another_says_that_its_token_is_refuse
     refusal(site.builder(2, Some(NEW)), NOT_ACCEPTED).await;
     end([site.start(2, Some(OLD)).await, first]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_joins_again_needs_no_token_that_only_an_old_snapshot_requires() {
+    let site = Site::new(2);
+    let [first, second] = site.two([Some(OLD); 2]).await;
+    decided(async || first.remove_member(2).await).await.unwrap();
+    end([second]).await;
+    write(&first).await;
+    purge(&first).await;
+    require(&first, false).await.unwrap();
+    end([first]).await;
+
+    let first = site.start(1, None).await;
+    let empty = tempfile::tempdir().unwrap();
+    let second: Node<Words> = soon(node(empty.path(), 2).cluster(site.list.clone()).start()).await.unwrap();
+    until(|| second.status().members.iter().filter(|member| member.voter).count() == 2).await;
+    write(&second).await;
+    end([second, first]).await;
+}
