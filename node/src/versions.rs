@@ -45,6 +45,8 @@ pub(crate) struct Versions<C: NodeTypeConfig> {
     dir: Option<PathBuf>,
     /// `None` if the cluster is not new, or is raised.
     plan: watch::Sender<Option<Plan>>,
+    /// Whether the cluster may be new, if this node takes part in forming it.
+    may_be_new: bool,
     /// Whether the last attempt to follow the plan has failed because a member does not answer.
     lacks_an_answer: AtomicBool,
     /// The highest version that was seen committed.
@@ -63,9 +65,15 @@ impl<C: NodeTypeConfig> Versions<C> {
                 version: record.version(),
                 requires_token: record.requires_token,
             })),
+            may_be_new: true,
             lacks_an_answer: AtomicBool::new(false),
             committed: AtomicU16::new(ClusterVersion::FIRST.0),
         }
+    }
+
+    /// The same for a node that has lost its log. It goes through the steps of forming again, but makes no plan.
+    pub(crate) fn of_an_old_cluster(self) -> Self {
+        Self { may_be_new: false, ..self }
     }
 
     /// The version that the groups may have: that of the cluster, or the one that it is about to get.

@@ -109,9 +109,10 @@ impl<C: NodeTypeConfig> Settings<C> {
             addresses,
             identity,
         };
-        let (listeners, raft) = starting.start_core(listeners, log, state_machine).await?;
-        let versions =
-            Arc::new(Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir));
+        let (listeners, raft) = starting.start_core(listeners, log.clone(), state_machine).await?;
+        let versions = Versions::new(starting.env.clone(), &raft, &starting.identity.identity(), dir);
+        let versions = Arc::new(if log.is_set_back() { versions.of_an_old_cluster() } else { versions });
+        drop(log);
         // A node without a membership may be told to join later.
         let joins = note.is_some() || !starting.settings.join.is_empty() || !raft.is_initialized();
         let token = Requirement::new(&raft, versions.clone(), joins);

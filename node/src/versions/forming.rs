@@ -39,7 +39,7 @@ impl<C: NodeTypeConfig> AskVersions<C> {
     pub(crate) async fn settle(&self) {
         let known: Vec<_> = self.known().values().copied().collect();
         let plan = plan(&known, self.token_network.is_some());
-        if known.len() < self.others || self.versions.plan.borrow().is_some() {
+        if !self.versions.may_be_new || known.len() < self.others || self.versions.plan.borrow().is_some() {
             return;
         }
         let (store_id, cluster_id) = (self.store_id, self.cluster_id);

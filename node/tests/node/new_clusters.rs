@@ -86,3 +86,22 @@ async fn a_cluster_that_an_earlier_release_may_have_run_keeps_its_version_and_a_
     assert_eq!(client.write("the second".to_owned()).await, Ok(2));
     end(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_lost_its_log_does_not_take_its_cluster_for_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = formed_without_a_leader(dir.path()).await;
+    for id in 1..=3 {
+        openraft_node::go_back(dir.path().join(format!("node-{id}"))).await.unwrap();
+    }
+    let mut nodes = start(dir.path(), &cluster, &[1, 2, 3]).await;
+    first_answer(async || nodes[2].write("first".to_owned()).await).await.unwrap();
+    end(nodes.pop()).await;
+    std::fs::remove_dir_all(dir.path().join("node-3/log")).unwrap();
+
+    nodes.extend(start(dir.path(), &cluster, &[3]).await);
+    let formed = nodes[2].raft().wait(Some(Duration::from_secs(60)));
+    formed.metrics(|m| m.membership.log_id.is_some(), "a membership").await.unwrap();
+    end(nodes).await;
+    assert!(!dir.path().join("node-3/first-version").exists());
+}
