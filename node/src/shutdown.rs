@@ -80,6 +80,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             }
         }
         led.retain(|raft| leads(&raft.metrics().borrow()));
+        if !led.is_empty() {
+            self.dial_successors().await;
+        }
         let transfers: Vec<_> = led.into_iter().map(|raft| self.hand_over(raft).boxed()).collect();
         stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
     }

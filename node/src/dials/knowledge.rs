@@ -41,6 +41,8 @@ impl Attempt {
 
 #[derive(Default)]
 pub(crate) struct Knowledge {
+    /// Whether this node dials others at all.
+    pub(super) dials_others: bool,
     own: BTreeMap<u64, Attempt>,
     /// How long the last round of dials and questions took.
     pub(super) round: Duration,

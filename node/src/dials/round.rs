@@ -31,12 +31,15 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How many groups are handed over at the same time, and in one round. The next round has newer reports.
 const AT_ONCE: usize = 64;
 const IN_A_ROUND: usize = 512;
+/// How long a node that shuts down waits for its dials. A closed port is known much sooner.
+const LAST_DIALS_WITHIN: Duration = Duration::from_millis(500);
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
     pub(crate) fn start_dialling(&self) {
         let host = self.host();
         let dials = host.dials.clone();
+        dials.lock().dials_others = true;
         self.raft().avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
         let rounds = Rounds {
             me: self.replica().node_id,
@@ -55,6 +58,25 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 _ = rounds => {}
             }
         });
+    }
+
+    /// Dials the other voters before this node hands over at its shutdown. One that shuts down too still answers on its open
+    /// connections, and would get a leadership that nobody can reach.
+    pub(crate) async fn dial_successors(&self) {
+        let host = self.host();
+        let is_dialling = host.dials.lock().dials_others;
+        let Some(cluster_id) = self.replica.cluster_id().filter(|_| is_dialling) else { return };
+        let mut ties = Ties::default();
+        ties.update(self);
+        let dial = async |id: u64, address: String| {
+            let answer = host.forwarder.dial(&address, ANSWER_WITHIN).await;
+            let failure = dials_of(id, cluster_id, answer).err();
+            host.dials.lock().note_dial(host.env.now(), id, false, failure);
+        };
+        let dials: Vec<_> =
+            ties.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
+        // A node that has not answered by then counts as before.
+        let _ = host.env.timeout(LAST_DIALS_WITHIN, join_all(dials)).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use crate::http::request;
 use crate::shared::{Words, addresses, end};
 
-/// Two routes that answer late: `/hold` when the test lets it, and `/watch` when the node closes.
+/// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and `/watch` when the node closes.
 struct Polls {
     arrived: Semaphore,
     released: Semaphore,
@@ -25,10 +25,10 @@ impl Polls {
     }
 
     fn routes(self: Arc<Self>, node: Node<Words>) -> Router {
-        let (polls, watched) = (self.clone(), node.clone());
+        let (waiting, polls, watched) = (self.clone(), self.clone(), node.clone());
+        let wait = move || async move { waiting.until_released().await };
         let hold = move || async move {
-            polls.arrived.add_permits(1);
-            polls.released.acquire().await.unwrap().forget();
+            polls.until_released().await;
             node.write("held".to_owned()).await.unwrap().to_string()
         };
         let watch = move || async move {
@@ -36,7 +36,12 @@ impl Polls {
             watched.closing().await;
             watched.raft_node().why_not_ready().unwrap()
         };
-        Router::new().route("/hold", get(hold)).route("/watch", get(watch))
+        Router::new().route("/wait", get(wait)).route("/hold", get(hold)).route("/watch", get(watch))
+    }
+
+    async fn until_released(&self) {
+        self.arrived.add_permits(1);
+        self.released.acquire().await.unwrap().forget();
     }
 
     /// Returns when the request has reached its route.
@@ -111,4 +116,38 @@ async fn a_route_learns_that_the_node_is_closing_and_the_node_is_not_ready_then(
     assert!(!watching.is_finished());
     end(nodes).await;
     assert_eq!(watching.await.unwrap(), (200, "the node is shutting down".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_does_not_hand_over_to_a_node_that_shuts_down_too() {
+    let (dir, polls) = (tempfile::tempdir().unwrap(), Polls::new());
+    let mut nodes = start(dir.path(), 3, &polls).await;
+    nodes[0].ready().await.unwrap();
+    while nodes[0].status().leader != Some(1) {
+        // It is refused until the leader has heard from node 1.
+        let _ = nodes[0].transfer_leader(Some(1)).await;
+    }
+    let held = [polls.begin(&nodes[0], "/wait").await, polls.begin(&nodes[2], "/wait").await];
+    let third = nodes.remove(2);
+    let address = third.address().to_owned();
+    let third = tokio::spawn(end([third]));
+    while tokio::net::TcpStream::connect(&address).await.is_ok() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+
+    let first = nodes.remove(0);
+    let (watched, first) = (first.clone(), tokio::spawn(end([first])));
+    let mut metrics = nodes[0].raft().metrics();
+    let next = metrics.wait_for(|m| m.current_leader.is_some_and(|leader| leader != 1));
+    assert_eq!(next.await.unwrap().current_leader, Some(2));
+    assert!(watched.raft_node().undialled_nodes().contains(&3));
+
+    polls.released.add_permits(2);
+    for answer in held {
+        assert_eq!(answer.await.unwrap().0, 200);
+    }
+    for ending in [first, third] {
+        ending.await.unwrap();
+    }
+    end(nodes).await;
 }
