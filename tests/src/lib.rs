@@ -8,7 +8,7 @@
 //! - [`walk`]: README and guide, walked as a newcomer would. `bin/walk` does it from a fresh clone.
 //! - `tests/`: tests with clusters of real cores.
 //! - `openraft_simulation`, in `simulation/`: the simulation. `openraft_checkers`, in `checkers/`: scenarios, the search and the
-//!   check of histories.
+//!   check of histories. `openraft_test_support`, in `support/`: what the tests of several packages share.
 
 pub mod brake;
 pub mod chaos;

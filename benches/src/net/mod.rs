@@ -4,20 +4,21 @@
 //! under way and is measured for the same time; the lanes take turns, so that a slow moment of the machine meets them all.
 
 pub mod bare;
-pub mod certificates;
 pub mod neighbours;
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft_adapters::{AppendEntriesRequest, Entry, EntryPayload, EntryRange, RaftNetworkFactory};
 use openraft_engine::{AppendHeader, BasicNode, LogId, Vote};
-use openraft_network_http::{Distribution, HttpNetwork, HttpOptions};
+use openraft_network_http::{Distribution, HttpNetwork, HttpOptions, Tls, TlsFiles};
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -82,41 +83,33 @@ pub struct Carried {
     pub batch: Option<f64>,
 }
 
-/// The process of the neighbours, which ends with this value.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts the process of the neighbours.
+fn start_neighbours(
+    groups: u64,
+    payload: usize,
+    certificates: &Path,
+) -> Result<(Process, Addresses), String> {
+    let program = std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?;
+    let mut command = Command::new(program);
+    command
+        .args(["neighbours", "--groups", &groups.to_string(), "--payload", &payload.to_string()])
+        .arg("--certificates")
+        .arg(certificates)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut process =
+        Process::spawn(&mut command).map_err(|e| format!("the neighbours did not start: {e}"))?;
+    let mut line = String::new();
+    let said = BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut line);
+    said.map_err(|e| format!("the neighbours said nothing: {e}"))?;
+    let addresses = serde_json::from_str(&line).map_err(|e| format!("the neighbours ended early: {e}"))?;
+    Ok((process, addresses))
 }
 
-impl Process {
-    fn start(groups: u64, payload: usize, certificates: &Path) -> Result<(Self, Addresses), String> {
-        let program = std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?;
-        let mut child = Command::new(program)
-            .args([
-                "neighbours",
-                "--groups",
-                &groups.to_string(),
-                "--payload",
-                &payload.to_string(),
-                "--certificates",
-            ])
-            .arg(certificates)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|e| format!("the neighbours did not start: {e}"))?;
-        let mut line = String::new();
-        let said = BufReader::new(child.stdout.take().expect("it is piped")).read_line(&mut line);
-        let process = Self(child);
-        said.map_err(|e| format!("the neighbours said nothing: {e}"))?;
-        let addresses =
-            serde_json::from_str(&line).map_err(|e| format!("the neighbours ended early: {e}"))?;
-        Ok((process, addresses))
-    }
+/// Opens the certificate in `dir`, which both processes use.
+fn open_certificate(dir: &Path) -> Result<Tls, String> {
+    let files = TlsFiles { cert: dir.join("node.pem"), key: dir.join("node.key"), ca: dir.join("ca.pem") };
+    Tls::open(files).map_err(|e| e.to_string())
 }
 
 /// Measures each lane. Every round gives each lane one turn.
@@ -126,12 +119,13 @@ impl Process {
 pub async fn measure(lanes: &[Lane], load: Load) -> Result<Vec<Carried>, String> {
     let groups =
         lanes.iter().map(|lane| if let Lane::Raft { groups, .. } = lane { *groups } else { 0 }).max();
-    let certificates = certificates::make().map_err(|e| format!("the certificates: {e}"))?;
-    let (process, addresses) = Process::start(groups.unwrap_or(0), load.payload, certificates.path())?;
+    let ca = Ca::new();
+    ca.sign("node", &["127.0.0.1"]);
+    let (process, addresses) = start_neighbours(groups.unwrap_or(0), load.payload, ca.dir.path())?;
     let mut turns = vec![Vec::new(); lanes.len()];
     for _ in 0..load.rounds {
         for (lane, turns) in lanes.iter().zip(&mut turns) {
-            turns.push(turn(*lane, load, &addresses, process.0.id(), certificates.path()).await?);
+            turns.push(turn(*lane, load, &addresses, process.id(), ca.dir.path()).await?);
         }
     }
     Ok(turns.iter().map(|turns| median(turns)).collect())
@@ -181,7 +175,7 @@ async fn turn(
         Lane::Raft { groups, tls } => {
             let mut network = HttpNetwork::<T>::new(neighbours::identity(1), HttpOptions::default());
             if tls {
-                network = network.with_tls(certificates::open(certificates).map_err(|e| e.to_string())?);
+                network = network.with_tls(open_certificate(certificates)?);
             }
             traffic = Some(network.traffic());
             for group in 1..=groups {

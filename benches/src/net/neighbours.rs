@@ -23,7 +23,7 @@ use openraft_engine::{
 use openraft_network_http::{RaftSlot, ServerLimits, ServerParts, serve_with_tls};
 use tokio::net::TcpListener;
 
-use super::{Addresses, NEIGHBOURS, bare, certificates};
+use super::{Addresses, NEIGHBOURS, bare, open_certificate};
 
 openraft_adapters::declare_raft_types!(
     /// Entries with text.
@@ -124,7 +124,7 @@ pub async fn run(groups: u64, payload: usize, files: &Path) -> Result<(), String
         for group in 1..=groups {
             cores.add(group, Arc::new(Accepts(id)));
         }
-        let tls = certificates::open(files).map_err(|e| e.to_string())?;
+        let tls = open_certificate(files)?;
         for tls in [None, Some(tls)] {
             let listener = listen().await?;
             let kind = if tls.is_some() { &mut addresses.tls } else { &mut addresses.plain };

@@ -4,7 +4,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use openraft_test_support::process::Process;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_counter");
 const SOURCE: &str = include_str!("../src/main.rs");
@@ -13,16 +15,6 @@ fn counter(temp: &Path) -> Command {
     let mut command = Command::new(PROGRAM);
     command.env("TMPDIR", temp).stdin(Stdio::null());
     command
-}
-
-/// A process that ends with the test.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill(); // It may be gone already.
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -57,16 +49,15 @@ fn three_nodes_in_one_process_or_in_three_count_on_what_was_counted_before() {
         .map(|id| {
             let mut command = counter(temp.path());
             command.args(["--node", &id.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
-            Process(command.spawn().unwrap())
+            Process::spawn(&mut command).unwrap()
         })
         .collect();
     let mut sum = 6;
     for node in &mut nodes {
         sum += 10;
-        let (input, output) = (node.0.stdin.as_mut().unwrap(), node.0.stdout.as_mut().unwrap());
-        input.write_all(b"10\n").unwrap();
+        node.stdin.as_mut().unwrap().write_all(b"10\n").unwrap();
         let mut line = String::new();
-        BufReader::new(output).read_line(&mut line).unwrap();
+        BufReader::new(node.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert_eq!(line, format!("the sum is {sum}\n"));
     }
 }

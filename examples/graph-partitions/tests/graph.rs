@@ -2,7 +2,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Real sockets keep real time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,16 +9,9 @@ use graph_partitions::edges::{of_packages, parse};
 use graph_partitions::graph::Change;
 use graph_partitions::plan::{Plan, PlanChange, Stage};
 use graph_partitions::{Client, Degrees, Neighbour, Reached, Served, serve};
+use openraft_test_support::ports::addresses;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-
-/// Addresses that nobody else uses: each process has a loopback address of its own.
-fn addresses(count: u64) -> Vec<(u64, String)> {
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    let host = Ipv4Addr::new(127, 1 + high % 250, low, 77);
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
-    (1..).zip(held.iter().map(|listener| listener.local_addr().unwrap().to_string())).collect()
-}
 
 async fn start(dir: &Path, id: u64, cluster: &[(u64, String)]) -> Served {
     let data = dir.join(id.to_string());

@@ -1,13 +1,12 @@
 //! The program with certificates and a token.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::ports::free_addresses;
+use openraft_test_support::wait::{PATIENCE, within};
 use tokio::process::Command;
-
-#[path = "../../../network-http/tests/network/certificates.rs"]
-mod certificates;
 
 fn graph(line: &str, options: &[String]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_graph"));
@@ -18,13 +17,10 @@ fn graph(line: &str, options: &[String]) -> Command {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "real processes run in real time")]
 async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_token() {
-    // Each process has a loopback address of its own.
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    let host = Ipv4Addr::new(127, 1 + high % 250, low, 78);
-    let held = [(); 2].map(|()| TcpListener::bind((host, 0)).unwrap());
-    let [first, second] = held.map(|listener| listener.local_addr().unwrap());
-    let ca = certificates::Ca::new();
-    let (dir, files) = (ca.dir.path(), ca.sign("all", &[&host.to_string()]));
+    let addresses = free_addresses(2).unwrap();
+    let (first, second) = (addresses[0], addresses[1]);
+    let ca = Ca::new();
+    let (dir, files) = (ca.dir.path(), ca.sign("all", &[&first.ip().to_string()]));
     std::fs::write(dir.join("token"), "the-token-of-this-database").unwrap();
     let edges: String = (0..20).map(|i| format!("v{i} v{}\n", i + 1)).collect();
     std::fs::write(dir.join("edges"), edges).unwrap();
@@ -50,7 +46,7 @@ async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_tok
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(120), loading).await.expect("the edges are never loaded");
+    within(2 * PATIENCE, loading).await;
     let compared =
         graph(&format!("compare edges --nodes https://{second}/"), &options).current_dir(dir).output();
     let compared = compared.await.unwrap();

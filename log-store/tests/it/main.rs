@@ -7,7 +7,6 @@ use std::sync::Arc;
 use openraft_adapters::{RaftLogStorage, StorageError, declare_raft_types};
 use openraft_log_store::{LogOptions, LogStore};
 
-mod conformance;
 mod directory;
 mod groups;
 
@@ -17,4 +16,8 @@ declare_raft_types!(T: D = bytes::Bytes);
 fn open_log(dir: &Path) -> Result<Arc<dyn RaftLogStorage<T>>, StorageError> {
     let store = LogStore::open(dir, LogOptions::default());
     Ok(store.map_err(|error| StorageError::new("opening the store", &error))?.log(3))
+}
+
+mod conformance {
+    openraft_test_support::log_store_conformance!(crate::T, crate::open_log);
 }

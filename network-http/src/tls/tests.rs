@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use openraft_test_support::certificates::{Ca, Files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
@@ -13,13 +14,9 @@ use super::files::certificates;
 use super::renewal::LOOK_EVERY;
 use super::*;
 use crate::client::Dialer;
-use certificates::{Ca, Files};
 
 mod renewals;
 mod unusual;
-
-#[path = "../../tests/network/certificates.rs"]
-mod certificates;
 
 const HOST: &str = "127.0.0.1";
 const LONG: Duration = Duration::from_secs(60);

@@ -7,8 +7,9 @@ use futures::FutureExt;
 use openraft_adapters::{AppendStream, NetworkError};
 use openraft_engine::{AppendResult, LogId};
 use openraft_network_http::ServerLimits;
+use openraft_test_support::wait::soon;
 
-use crate::fake::{self, LONG, T, append, heartbeat, identity, limits, listener, soon};
+use crate::fake::{self, LONG, T, append, heartbeat, identity, limits, listener};
 
 const MIB: usize = 1024 * 1024;
 

@@ -8,12 +8,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft_engine::{ClusterId, HeartbeatRequest, Replica};
 use openraft_network_http::WIRE_VERSION;
 use openraft_network_http::frame::{FrameDecoder, HEAD_BYTES, Kind, encode_small};
+use openraft_test_support::wait::soon;
 use serde::Serialize;
 use std::convert::Infallible;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use crate::fake::{self, LONG, TestNode, heartbeat, replica, soon};
+use crate::fake::{self, LONG, TestNode, heartbeat, replica};
 
 /// The hello as a peer of this version writes it.
 pub(crate) fn hello(version: u16, from: Replica<u64>) -> Bytes {

@@ -12,9 +12,10 @@ use openraft_adapters::{
 };
 use openraft_engine::{BasicNode, ClusterId, LogId, ReadIndexRequest, Vote, VoteRequest};
 use openraft_network_http::{HttpNetwork, HttpOptions};
+use openraft_test_support::wait::soon;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::fake::{self, LONG, T, heartbeat, identity, known, limits, listener, network_from, replica, soon};
+use crate::fake::{self, LONG, T, heartbeat, identity, known, limits, listener, network_from, replica};
 
 #[tokio::test]
 async fn votes_and_heartbeats_are_answered() {

@@ -9,10 +9,11 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use openraft_network_http::{KNOWN_VERSION_HEADER, ServerLimits, TokenSet, WIRE_VERSION};
+use openraft_test_support::wait::soon;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::fake::{self, LONG, TestNode, heartbeat, identity, limits, listener, soon};
+use crate::fake::{self, LONG, TestNode, heartbeat, identity, limits, listener};
 
 async fn over_http1(node: &TestNode, request: Request<Full<Bytes>>) -> (StatusCode, Bytes) {
     let tcp = TcpStream::connect(node.addr).await.unwrap();

@@ -452,8 +452,3 @@ pub(crate) fn append(index: u64, bytes: usize) -> AppendEntriesRequest<T> {
         entries: EntryRange::from_entries(vec![entry]),
     }
 }
-
-/// `future`, which must end before a deadline that only a hanging test reaches.
-pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(LONG, future).await.expect("this should not take a minute")
-}

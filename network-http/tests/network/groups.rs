@@ -18,11 +18,12 @@ use openraft_adapters::{
 };
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
 use openraft_network_http::{HttpNetwork, HttpOptions, KNOWN_VERSION_HEADER, WIRE_VERSION};
+use openraft_test_support::wait::soon;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::fake::{self, FakeRaft, LONG, T, TestNode, append, heartbeat, identity, listener, replica, soon};
+use crate::fake::{self, FakeRaft, LONG, T, TestNode, append, heartbeat, identity, listener, replica};
 
 /// Adds a core for `group`.
 fn add_group(node: &TestNode, group: u64) -> Arc<FakeRaft> {

@@ -4,7 +4,6 @@
 mod appends;
 mod bad_peers;
 mod calls;
-mod certificates;
 mod clients;
 mod fake;
 mod groups;

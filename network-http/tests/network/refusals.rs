@@ -6,10 +6,9 @@ use std::time::Duration;
 use openraft_adapters::NetworkError;
 use openraft_engine::{ClusterId, Replica, StoreId};
 use openraft_network_http::HttpOptions;
+use openraft_test_support::wait::soon;
 
-use crate::fake::{
-    self, FakeIdentity, LONG, append, heartbeat, identity, limits, listener, network_from, soon,
-};
+use crate::fake::{self, FakeIdentity, LONG, append, heartbeat, identity, limits, listener, network_from};
 
 fn changed(change: impl FnOnce(&mut openraft_adapters::Identity<u64>)) -> Arc<FakeIdentity> {
     let identity = identity(1);

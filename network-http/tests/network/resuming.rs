@@ -12,9 +12,10 @@ use openraft_adapters::{
 };
 use openraft_engine::{AppendResult, BasicNode, Vote};
 use openraft_network_http::{HttpNetwork, HttpOptions, SnapshotLimits, SnapshotTransfers};
+use openraft_test_support::wait::{soon, until_checked_every};
 use tokio::sync::watch;
 
-use crate::fake::{self, FakeRaft, LONG, T, TestNode, heartbeat, identity, network_from, replica, soon};
+use crate::fake::{self, FakeRaft, LONG, T, TestNode, heartbeat, identity, network_from, replica};
 use crate::line::Line;
 use crate::snapshots::{header, source};
 
@@ -45,13 +46,9 @@ async fn arrive(node: &TestNode, bytes: u64) {
     until(|| node.transfers.totals().bytes_received >= bytes).await;
 }
 
+/// Looks often, because the tests act while a transfer is under way.
 async fn until(condition: impl Fn() -> bool) {
-    let waits = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    soon(waits).await;
+    until_checked_every(Duration::from_millis(1), condition).await;
 }
 
 /// Waits until `node` keeps so many parts of snapshots.

@@ -6,8 +6,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use openraft_adapters::{NetworkError, SnapshotHeaderOf, SnapshotSource, StorageError};
 use openraft_engine::{AppendResult, LogId, SnapshotMeta, Vote};
+use openraft_test_support::wait::soon;
 
-use crate::fake::{self, LONG, T, heartbeat, replica, soon};
+use crate::fake::{self, LONG, T, heartbeat, replica};
 
 const MIB: usize = 1024 * 1024;
 

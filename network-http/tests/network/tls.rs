@@ -15,9 +15,10 @@ use openraft_engine::{BasicNode, ClusterId};
 use openraft_network_http::{
     Dialer, HttpNetwork, HttpOptions, REQUIRES_TLS_HEADER, Tls, TlsFiles, TlsMode, innermost,
 };
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::wait::soon;
 
-use crate::certificates::Ca;
-use crate::fake::{self, LONG, T, TestNode, append, heartbeat, identity, limits, listener, replica, soon};
+use crate::fake::{self, LONG, T, TestNode, append, heartbeat, identity, limits, listener, replica};
 
 const HOST: &str = "127.0.0.1";
 

@@ -3,8 +3,9 @@
 use openraft_adapters::RaftNetworkFactory;
 use openraft_engine::BasicNode;
 use openraft_network_http::{HttpNetwork, HttpOptions};
+use openraft_test_support::wait::soon;
 
-use crate::fake::{self, LONG, T, append, heartbeat, identity, listener, soon};
+use crate::fake::{self, LONG, T, append, heartbeat, identity, listener};
 
 #[tokio::test]
 async fn each_lane_counts_its_messages_and_their_answers() {

@@ -17,11 +17,12 @@ use openraft_adapters::{
 use openraft_engine::{AppendResult, BasicNode, ClusterVersion};
 use openraft_network_http::frame::{FrameDecoder, Kind, encode_small};
 use openraft_network_http::{HttpNetwork, HttpOptions, WIRE_VERSION};
+use openraft_test_support::wait::soon;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::bad_peers::{body, connect, frame, hello};
-use crate::fake::{self, LONG, T, heartbeat, identity, network_from, replica, soon};
+use crate::fake::{self, LONG, T, heartbeat, identity, network_from, replica};
 use crate::snapshots::{header, source};
 
 const STATED: u16 = ClusterVersion::STATED.0;

@@ -1,10 +1,11 @@
 //! The admin routes, over HTTP as an operator uses them.
 
 use crate::clusters::three;
-use crate::http::request;
-use crate::shared::{Words, end, listeners, tokio_listener};
+use crate::shared::{Words, end, tokio_listener};
 use openraft_node::serde_json::{Map, json};
 use openraft_node::{Consistency, Node, NodeStatus};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::listeners;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_of_every_node_names_role_leader_indexes_and_members() {

@@ -7,11 +7,12 @@ use std::time::Duration;
 use openraft_node::axum::Router;
 use openraft_node::axum::routing::get;
 use openraft_node::{Node, NodeTypes, Raft, RaftMetrics};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::addresses;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::http::request;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and `/watch` when the node closes.
 struct Polls {

@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft_node::{App, ClusterVersion, Consistency, FoundNode, Node, ReadError, StartError, WriteError};
+use openraft_test_support::ports::addresses;
 
-use crate::shared::{OLD_WORD, OLD_WORD_IS_FORGOTTEN, Words, addresses, end};
+use crate::shared::{OLD_WORD, OLD_WORD_IS_FORGOTTEN, Words, end};
 
 pub(crate) async fn start<A: App>(
     dir: &Path,

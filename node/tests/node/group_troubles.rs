@@ -2,10 +2,11 @@
 
 use futures::StreamExt;
 use openraft_node::{Consistency, Discard, Fatal, GroupError, Node};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::addresses;
 
 use crate::clusters::start;
-use crate::http::request;
-use crate::shared::{HELD, RELEASED, SLOW_QUERY, SLOW_WORD, Words, addresses, end};
+use crate::shared::{HELD, RELEASED, SLOW_QUERY, SLOW_WORD, Words, end};
 
 /// Creates the group 7, and lets its `apply` panic.
 async fn poison_seven(node: &Node<Words>) {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use openraft_node::{App, ClusterVersion, Consistency, GroupError, Node, RaftMetrics};
+use openraft_test_support::ports::addresses;
 
 use crate::clusters::{start, three};
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// Who leads `group`, as one of the nodes says.
 async fn led<A: App>(node: &Node<A>, group: u64) -> u64 {

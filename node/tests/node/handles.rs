@@ -5,9 +5,10 @@ use openraft_node::{
     App, Client, Consistency, Fatal, Group, Groups, Node, NodeTypes, Protocol, RaftNode, ReadError,
     WriteError,
 };
+use openraft_test_support::ports::addresses;
 
 use crate::clusters::{start, three};
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// Written for release 0.2.0, which has no `Protocol`. This module imports that trait, as `use openraft_node::*` would.
 struct OfRelease02<A: App> {

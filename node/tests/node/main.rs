@@ -9,9 +9,6 @@ mod access;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod admin;
 #[cfg(all(feature = "sled", feature = "routes"))]
-#[path = "../../../network-http/tests/network/certificates.rs"]
-mod certificates;
-#[cfg(all(feature = "sled", feature = "routes"))]
 mod closing;
 #[cfg(feature = "sled")]
 mod clusters;
@@ -23,7 +20,6 @@ mod group_troubles;
 mod groups;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
-mod http;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod new_clusters;
 #[cfg(feature = "sled")]

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use openraft_node::{Client, ClusterVersion, Node, WriteError};
+use openraft_test_support::ports::addresses;
 
 use crate::clusters::three;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// The first answer that is more than "ask again".
 async fn first_answer<T>(open: impl AsyncFn() -> Result<T, WriteError>) -> Result<T, WriteError> {

@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::http::{request, request_with};
-use crate::shared::{Words, end, listeners, tokio_listener};
+use crate::shared::{Words, end, tokio_listener};
 use async_trait::async_trait;
 use openraft_adapters::engine::{ClusterId, Replica, StoreId};
 use openraft_adapters::memory::{MemApp, MemDisk, MemIdentity, MemSnapshots, MemStateMachine};
@@ -15,6 +14,8 @@ use openraft_adapters::{
 };
 use openraft_network_http::{HttpNetwork, HttpOptions};
 use openraft_node::{BasicNode, Consistency, Node, NodeBuilder, NodeTypes, OfApp, RaftNode, Token};
+use openraft_test_support::http::asynchronous::{request, request_with};
+use openraft_test_support::ports::listeners;
 
 /// An identity in memory, which outlives the node as a directory would.
 fn identity<C: RaftTypeConfig<NodeId = u64>>(node_id: u64) -> Arc<MemIdentity<C>> {
@@ -162,8 +163,8 @@ async fn nodes_whose_own_network_does_not_send_their_token_form_a_cluster_and_do
         assert!(!node.raft_node().requires_token());
     }
     // A leader asks this before it requires the token.
-    let token = "authorization: Bearer the-token-of-this-cluster\r\n";
-    let shown = request_with(nodes[0].address(), "POST", "/raft/token", token, b"").await;
+    let token = "authorization: Bearer the-token-of-this-cluster";
+    let shown = request_with(nodes[0].address(), "POST", "/raft/token", &[token], b"").await;
     let words = String::from_utf8_lossy(&shown.body);
     assert!(shown.status == 403 && words.contains("does not send the token"), "{words}");
     end(nodes).await;

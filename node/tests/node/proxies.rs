@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use openraft_node::axum::http::{StatusCode, Uri};
 use openraft_node::{Client, Node, WriteError, axum};
+use openraft_test_support::ports::addresses;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// What a proxy may say after it has passed a request on.
 const OF_A_PROXY: [(u16, &str); 7] = [

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crate::clusters::three;
-use crate::http::request;
-use crate::shared::{Words, end, listeners, tokio_listener};
+use crate::shared::{Words, end, tokio_listener};
 use openraft_node::{Consistency, Node, ReadError, ReadyError, WriteError};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::listeners;
 
 /// A timeout longer than any test. So no answer in these tests is caused by a timeout.
 const HOUR_MS: u64 = 3_600_000;

@@ -1,17 +1,18 @@
 //! A node that was set back or has lost its disk comes back with a new store, and no removal takes a node that a group needs.
 
 use std::path::Path;
-use std::time::Duration;
 
 use openraft_node::{Consistency, Fatal, Node, RaftMetrics, Removal, ReplacedNode, WriteError};
+use openraft_test_support::files::copy_dir;
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::wait::{PATIENCE, within};
 
 use crate::clusters::{start, three};
-use crate::http::request;
 use crate::shared::{Words, end};
 
 /// Waits for the result, with a time limit that only a failing test reaches.
 async fn soon<T>(coming: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(120), coming).await.expect("it takes too long")
+    within(2 * PATIENCE, coming).await
 }
 
 fn have_voters(count: usize) -> impl Fn(&RaftMetrics<openraft_node::NodeTypes<Words>>) -> bool {
@@ -62,23 +63,13 @@ async fn assert_is_back(nodes: &[Node<Words>], node: &Node<Words>) {
     assert!(node.groups().get(7).is_some());
 }
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => drop(std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_set_back_moves_its_files_aside_and_joins_with_a_new_store() {
     let dir = tempfile::tempdir().unwrap();
     let (data, older) = (dir.path().join("node-3"), dir.path().join("older"));
     let (list, mut nodes) = with_a_group(dir.path()).await;
     end(nodes.pop()).await;
-    copy(&data, &older);
+    copy_dir(&data, &older);
     let third = start::<Words>(dir.path(), 3, &list).await.unwrap();
     let written = nodes[0].raft_node().write("second".to_owned()).await.unwrap().log_id;
     let leader = &nodes[nodes[0].status().leader.unwrap() as usize - 1];

@@ -1,9 +1,9 @@
-//! What all tests of whole nodes share: an application, and addresses that nobody else takes.
+//! What all tests of whole nodes share: an application, and the way to end its nodes.
 #![cfg_attr(not(feature = "sled"), allow(dead_code, reason = "fewer tests use it"))]
 
 use std::io::{self, Read};
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_node::{App, LogId, Node};
 use serde::{Deserialize, Serialize};
@@ -68,22 +68,6 @@ impl App for Words {
         }
         Ok(words)
     }
-}
-
-/// Listeners on free ports, with their addresses. They have a loopback address of their own where the system has more than
-/// one: no outgoing connection takes such a port while its node is down.
-pub(crate) fn listeners(count: u64) -> Vec<(u64, String, TcpListener)> {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let own = Ipv4Addr::new(127, 1 + high % 250, low, 1 + NEXT.fetch_add(1, Ordering::Relaxed) % 250);
-    let bind = || TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind("127.0.0.1:0")).unwrap();
-    let bound = (1..=count).map(|id| (id, bind()));
-    bound.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string(), listener)).collect()
-}
-
-/// Free addresses, all held until all are chosen.
-pub(crate) fn addresses(count: u64) -> Vec<(u64, String)> {
-    listeners(count).into_iter().map(|(id, address, _)| (id, address)).collect()
 }
 
 /// Ends nodes, one after the other.

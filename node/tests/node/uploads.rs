@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use openraft_node::{Client, Node, WriteError};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::addresses;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::http::request;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 const LARGEST: usize = 512 << 10;
 

@@ -1,9 +1,10 @@
 //! A start that waits for the snapshot of another member.
 
 use openraft_node::{Consistency, Node};
+use openraft_test_support::http::asynchronous::request;
+use openraft_test_support::ports::listeners;
 
-use crate::http::request;
-use crate::shared::{Words, end, listeners, tokio_listener};
+use crate::shared::{Words, end, tokio_listener};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_that_waits_for_a_snapshot_is_live_and_not_ready_and_says_why() {

@@ -10,8 +10,6 @@ use openraft_storage_sled::SledStore;
 
 use crate::support::{T, options};
 
-#[path = "../../../log-store/tests/it/conformance.rs"]
-mod conformance;
 mod damage;
 mod failing_disk;
 mod failure;
@@ -34,4 +32,8 @@ mod upgrade;
 fn open_log(dir: &Path) -> Result<Arc<dyn RaftLogStorage<T>>, StorageError> {
     let store = SledStore::open(dir, options());
     Ok(store.map_err(|error| StorageError::new("opening the store", &error))?.log(3))
+}
+
+mod conformance {
+    openraft_test_support::log_store_conformance!(crate::T, crate::open_log);
 }

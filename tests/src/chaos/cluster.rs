@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use openraft_test_support::process::Process;
+use openraft_test_support::wait::poll_within;
 use serde_json::Value;
 
 use super::disk::Disk;
@@ -46,7 +48,7 @@ struct Node {
     /// What only this node is given, besides the options of all.
     options: Vec<String>,
     disk: Disk,
-    child: Option<Child>,
+    child: Option<Process>,
     /// Whether it joins the cluster that the founders formed.
     joins: bool,
     /// Whether its process may end by itself, as on a full disk.
@@ -207,17 +209,14 @@ impl Cluster {
             .stderr(log)
             // Ctrl-C must not reach the nodes: this process stops them.
             .process_group(0);
-        node.child = Some(command.spawn().map_err(failed)?);
+        node.child = Some(Process::spawn(&mut command).map_err(failed)?);
         node.may_end = node.joining;
         Ok(())
     }
 
     /// SIGKILL, and waits until the process is gone.
     pub(super) fn kill(&self, id: u64) {
-        if let Some(mut child) = self.node(id).child.take() {
-            let _ = child.kill(); // It may be gone already.
-            let _ = child.wait();
-        }
+        self.node(id).child = None;
     }
 
     /// SIGTERM, and waits until the node has ended by itself, in order.
@@ -227,23 +226,13 @@ impl Cluster {
     pub(crate) fn stop(&self, id: u64) -> Result<(), String> {
         self.signal(id, "TERM")?;
         let Some(mut child) = self.node(id).child.take() else { return Ok(()) };
-        let end = Instant::now() + STOP_PATIENCE;
-        let status = loop {
-            match child.try_wait() {
-                Ok(Some(status)) => break Some(status),
-                Ok(None) if Instant::now() < end => std::thread::sleep(Duration::from_millis(20)),
-                _ => break None,
-            }
-        };
-        match status {
+        match child.wait_within(STOP_PATIENCE).ok().flatten() {
             Some(status) if status.success() => {}
             Some(status) => self.defect(format!("node {id} ended with {status} when it was told to stop")),
             None => {
                 self.defect(format!(
                     "node {id} did not end within {STOP_PATIENCE:?} when it was told to stop"
                 ));
-                let _ = child.kill();
-                let _ = child.wait();
             }
         }
         Ok(())
@@ -340,14 +329,8 @@ impl Cluster {
     /// If it runs on.
     pub(crate) fn refused(&self, id: u64, patience: Duration) -> Result<String, String> {
         self.node(id).may_end = true;
-        let end = Instant::now() + patience;
-        while self.runs(id) {
-            if Instant::now() >= end {
-                return Err(format!("node {id} runs, though it must not"));
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(self.last_words(id))
+        let ended = poll_within(patience, || (!self.runs(id)).then(|| self.last_words(id)));
+        ended.ok_or_else(|| format!("node {id} runs, though it must not"))
     }
 
     /// The node was seen to serve: from now on its process may not end by itself.

@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Instant;
+
+use openraft_test_support::process::Process;
 
 use super::cluster::Cluster;
 
@@ -33,7 +35,7 @@ pub const KINDS: [Kind; 3] = [
 /// A process that puts load on the cluster. It ends when this is dropped, if not before.
 pub struct Load {
     kind: Kind,
-    child: Child,
+    child: Process,
     history: PathBuf,
     result: PathBuf,
     log: PathBuf,
@@ -69,8 +71,8 @@ impl Load {
         let history = dir.join(format!("history-{index}.jsonl"));
         let (result, log) = (dir.join(format!("bench-{index}.json")), dir.join(format!("bench-{index}.log")));
         let failed = |e: std::io::Error| format!("the load cannot be started: {e}");
-        let child = cluster
-            .client_command()
+        let mut command = cluster.client_command();
+        command
             .args(["bench", "--endpoints", &cluster.endpoints(), "--json"])
             .args(["--clients", &amount.clients.to_string(), "--keys", &amount.keys.to_string()])
             .args(["--rest-ms", &amount.rest_ms.to_string(), "--timeout-ms", &amount.timeout_ms.to_string()])
@@ -82,9 +84,8 @@ impl Load {
             .stdin(Stdio::null())
             .stdout(File::create(&result).map_err(failed)?)
             .stderr(File::create(&log).map_err(failed)?)
-            .process_group(0)
-            .spawn()
-            .map_err(failed)?;
+            .process_group(0);
+        let child = Process::spawn(&mut command).map_err(failed)?;
         Ok(Self { kind, child, history, result, log })
     }
 
@@ -94,24 +95,20 @@ impl Load {
     /// # Errors
     /// If there is no whole history, or it does not end before `end`.
     pub fn finish(mut self, cluster: &Cluster, end: Instant) -> Result<PathBuf, String> {
-        loop {
-            match self.child.try_wait() {
-                Ok(Some(status)) if status.success() => return Ok(self.history.clone()),
-                Ok(Some(status)) => {
-                    let said = std::fs::read_to_string(&self.log).unwrap_or_default();
-                    let what = format!("the load ({}) ended with {status}: {}", self.kind.name, said.trim());
-                    // It prints its result once every operation is in the history, and fails then if none was answered.
-                    if std::fs::metadata(&self.result).is_ok_and(|result| result.len() > 0) {
-                        cluster.defect(what);
-                        return Ok(self.history.clone());
-                    }
-                    return Err(what);
-                }
-                Ok(None) if Instant::now() < end => std::thread::sleep(Duration::from_millis(50)),
-                Ok(None) => return Err(format!("the load ({}) does not end", self.kind.name)),
-                Err(error) => return Err(format!("the load ({}) is lost: {error}", self.kind.name)),
+        let name = self.kind.name;
+        let ended = self.child.wait_within(end.saturating_duration_since(Instant::now()));
+        let status = ended.map_err(|error| format!("the load ({name}) is lost: {error}"))?;
+        let status = status.ok_or_else(|| format!("the load ({name}) does not end"))?;
+        if !status.success() {
+            let said = std::fs::read_to_string(&self.log).unwrap_or_default();
+            let what = format!("the load ({name}) ended with {status}: {}", said.trim());
+            // It prints its result once every operation is in the history, and fails then if none was answered.
+            if !std::fs::metadata(&self.result).is_ok_and(|result| result.len() > 0) {
+                return Err(what);
             }
+            cluster.defect(what);
         }
+        Ok(self.history)
     }
 }
 
@@ -132,11 +129,4 @@ pub(super) fn burst(cluster: &Cluster) -> Result<(), String> {
         .process_group(0)
         .status();
     status.map(drop).map_err(|e| format!("the load cannot be started: {e}"))
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        let _ = self.child.kill(); // It has ended already, as a rule.
-        let _ = self.child.wait();
-    }
 }

@@ -1,8 +1,9 @@
 //! The network of a run. Each process has a network namespace, and a bridge in another one connects them and can cut
 //! links. If namespaces are not available, all use loopback.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::process::Command;
+
+use openraft_test_support::ports::free_addresses;
 
 use super::shell;
 
@@ -50,17 +51,9 @@ impl Network {
     /// # Errors
     /// If there are no free ports.
     pub fn loopback(nodes: u64) -> Result<Self, String> {
-        let [_, _, high, low] = std::process::id().to_be_bytes();
-        // Use loopback addresses that only this run uses. Otherwise an outgoing connection could take the port of a
-        // node that is down.
-        let own = Ipv4Addr::new(127, 1 + high % 250, low, 1);
-        let bind = || TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind("127.0.0.1:0"));
-        // All are held until all are chosen: a port given back may be given out again at once.
-        let held: Result<Vec<TcpListener>, _> = (0..nodes).map(|_| bind()).collect();
-        let held = held.map_err(|e| format!("no free port on loopback: {e}"))?;
-        let addresses = held.iter().map(|listener| listener.local_addr().map(|address| address.to_string()));
-        let addresses: Result<_, _> = addresses.collect();
-        Ok(Self::Loopback { addresses: addresses.map_err(|e| format!("a port has no number: {e}"))? })
+        let addresses =
+            free_addresses(nodes as usize).map_err(|e| format!("no free port on loopback: {e}"))?;
+        Ok(Self::Loopback { addresses: addresses.iter().map(ToString::to_string).collect() })
     }
 
     /// Where node `id` listens.

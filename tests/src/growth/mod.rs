@@ -9,14 +9,14 @@
 mod usage;
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::chaos::net::Network;
 use crate::may_leave_out;
+use openraft_test_support::http;
+use openraft_test_support::process::Process;
 use usage::{Trend, Usage};
 
 /// More than a partition has replicas, so that groups have other members than the cluster.
@@ -39,7 +39,7 @@ struct Node {
     id: u64,
     address: String,
     data: PathBuf,
-    child: Child,
+    child: Process,
 }
 
 /// Runs the program `graph` in `dir`, idle for the first half of `duration` and busy for the second. Prints what each node
@@ -109,14 +109,14 @@ impl Node {
         let failed = |error| format!("{} cannot be started as node {id}: {error}", graph.display());
         let cluster: Vec<String> = (1..=NODES).map(|id| format!("{id}={}", network.address(id))).collect();
         let data = dir.join(format!("node-{id}"));
-        let child = Command::new(graph)
+        let mut command = Command::new(graph);
+        command
             .args(["serve", "--id", &id.to_string(), "--cluster", &cluster.join(","), "--data"])
             .arg(&data)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(data.with_extension("log")).map_err(failed)?)
-            .spawn()
-            .map_err(failed)?;
+            .stderr(File::create(data.with_extension("log")).map_err(failed)?);
+        let child = Process::spawn(&mut command).map_err(failed)?;
         Ok(Self { id, address: network.address(id), data, child })
     }
 
@@ -129,29 +129,17 @@ impl Node {
 
     /// The answer to a request, on a connection of its own: what a connection leaves behind must show too.
     fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
-        let exchange = || {
-            let mut stream = TcpStream::connect(&self.address)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            let (host, length) = (&self.address, body.len());
-            let request = format!(
-                "{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\ncontent-type: application/json\r\n\
-                 content-length: {length}\r\n\r\n{body}"
-            );
-            stream.write_all(request.as_bytes())?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).map(|_| answer)
-        };
-        match exchange() {
-            Ok(answer) if answer.starts_with("HTTP/1.1 200") => Ok(answer),
-            Ok(answer) => Err(format!("node {} answers {method} {path} with {answer:?}", self.id)),
+        let request =
+            http::encode(&self.address, method, path, &["content-type: application/json"], body.as_bytes());
+        match http::exchange(&self.address, &request, PATIENCE) {
+            Ok(answer) if answer.status == 200 => Ok(answer.text()),
+            Ok(answer) => Err(format!(
+                "node {} answers {method} {path} with {}: {}",
+                self.id,
+                answer.status,
+                answer.text()
+            )),
             Err(error) => Err(format!("node {} does not answer {method} {path}: {error}", self.id)),
         }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill(); // It may be gone already.
-        let _ = self.child.wait();
     }
 }

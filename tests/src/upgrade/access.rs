@@ -1,7 +1,8 @@
 //! The stories of clusters with a token or with TLS. They follow `docs/tokens.md` and `docs/upgrading.md` step by step.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+
+use openraft_test_support::wait::poll_within;
 
 use super::{NODES, PATIENCE, Upgrade};
 
@@ -109,15 +110,10 @@ impl Upgrade<'_> {
     }
 
     fn wait_until_all_have_logged(&self, words: &str, times: usize) -> Result<(), String> {
-        let end = Instant::now() + PATIENCE;
         let log = |id| std::fs::read_to_string(self.cluster.log_path(id)).unwrap_or_default();
-        while let Some(id) = (1..=NODES).find(|id| log(*id).matches(words).count() < times) {
-            if Instant::now() >= end {
-                return Err(format!("node {id} has not logged {words:?} after {PATIENCE:?}"));
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        Ok(())
+        let silent = || (1..=NODES).find(|id| log(*id).matches(words).count() < times);
+        poll_within(PATIENCE, || silent().is_none().then_some(()));
+        silent().map_or(Ok(()), |id| Err(format!("node {id} has not logged {words:?} after {PATIENCE:?}")))
     }
 
     /// Writes the file that all nodes share, and returns the options that name it.

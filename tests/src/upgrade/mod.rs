@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use openraft_test_support::certificates::{Ca, Files};
 use serde_json::Value;
 
 use crate::chaos::cluster::Cluster;
@@ -20,10 +21,6 @@ use crate::chaos::{shell, verdict};
 use crate::history::{Op, Operation, Outcome};
 
 mod access;
-#[path = "../../../network-http/tests/network/certificates.rs"]
-mod certificates;
-
-use certificates::{Ca, Files};
 
 const NODES: u64 = 3;
 

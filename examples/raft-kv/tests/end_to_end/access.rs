@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, assert_refused, eventually, request_with, stdout_of};
+use openraft_test_support::http::request_with;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn every_role_does_its_work_at_the_addresses_for_clients_and_orders_are_logged_with_who_gave_them() {

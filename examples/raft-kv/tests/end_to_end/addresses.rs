@@ -3,7 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{Cluster, copy, eventually, stdout_of};
+use openraft_test_support::files::copy_dir;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, stdout_of};
 
 /// Waits until the leader knows every node by the address at which it runs.
 fn wait_until_known(cluster: &Cluster) {
@@ -43,7 +46,7 @@ fn a_node_that_comes_back_elsewhere_is_found_and_a_copy_of_its_directory_is_not_
     // A copy at another address while the node runs.
     cluster.stop(moves);
     let old = cluster.data(5);
-    copy(&cluster.data(moves), &old);
+    copy_dir(&cluster.data(moves), &old);
     cluster.start_node(moves);
     stdout_of(&cluster.client("put", &["k", "w"]));
     cluster.wait_for_leader();

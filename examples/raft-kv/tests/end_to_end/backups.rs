@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, assert_refused, eventually, run, stdout_of};
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, run, stdout_of};
 
 #[test]
 fn a_backup_becomes_a_new_cluster_to_which_others_join() {

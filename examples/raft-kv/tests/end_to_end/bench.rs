@@ -3,27 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use openraft_test_support::process::{Process, signal};
+use openraft_test_support::wait::eventually;
 use serde_json::Value;
 
-use crate::harness::{Cluster, PROGRAM, assert_refused, eventually, run, signal, stdout_of};
+use crate::harness::{Cluster, PROGRAM, assert_refused, run, stdout_of};
 
 /// A running load generator. It is killed when the test ends.
-struct Running(Child);
+struct LoadGenerator(Process);
 
-impl Running {
+impl LoadGenerator {
     /// Starts a run of ten minutes on `cluster`, which writes to `history`.
     fn begin(cluster: &Cluster, history: &Path, arguments: &[&str]) -> Self {
-        let child = Command::new(PROGRAM)
+        let mut command = Command::new(PROGRAM);
+        command
             .args(["bench", "--endpoints", &cluster.endpoints(), "--seconds", "600", "--json", "--history"])
             .arg(history)
             .args(arguments)
             .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        Self(child)
+            .stderr(Stdio::null());
+        Self(Process::spawn(&mut command).unwrap())
     }
 
     /// Interrupts it, and returns what it prints then.
@@ -33,13 +34,6 @@ impl Running {
         self.0.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
         assert!(self.0.wait().unwrap().success());
         printed
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill(); // It may have ended.
-        let _ = self.0.wait();
     }
 }
 
@@ -59,7 +53,7 @@ fn a_run_prints_one_object_and_its_history_tells_the_same_story() {
     let history = cluster.file("history", b"");
     let arguments = ["--clients", "8", "--value-size", "100", "--keys", "20", "--seed", "7"];
     let mix = ["--mix", "put=30,get=30,cas=30,delete=10"];
-    let bench = Running::begin(&cluster, &history, &[&arguments[..], &mix].concat());
+    let bench = LoadGenerator::begin(&cluster, &history, &[&arguments[..], &mix].concat());
     eventually("operations of every kind, and a cas that came too late", || {
         let lines = read_whole_lines(&history);
         let ended = |op: &str, outcome: &str| lines.iter().any(|l| l["op"] == op && l["outcome"] == outcome);
@@ -124,8 +118,11 @@ fn without_json_the_result_is_lines_for_people() {
 fn what_was_sent_and_not_answered_is_unknown_and_what_was_not_sent_is_an_error() {
     let (mut cluster, _) = Cluster::start(&[]);
     let history = cluster.file("history", b"");
-    let bench =
-        Running::begin(&cluster, &history, &["--mix", "put=100", "--clients", "4", "--timeout-ms", "500"]);
+    let bench = LoadGenerator::begin(
+        &cluster,
+        &history,
+        &["--mix", "put=100", "--clients", "4", "--timeout-ms", "500"],
+    );
     eventually("some writes", || (count(&read_whole_lines(&history), "ok") > 20).then_some(()));
     // A paused process answers no requests, and later accepts no connections.
     (1..=3).for_each(|id| signal(cluster.pid(id), "STOP"));

@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
 
-use crate::harness::{Cluster, assert_refused, request_with, stdout_of};
+use openraft_test_support::http::request_with;
+
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn a_write_with_a_condition_happens_on_exactly_the_version_it_asks_for() {

@@ -5,7 +5,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::harness::{Cluster, PROGRAM, eventually, request};
+use openraft_test_support::http::request;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, PROGRAM};
 
 /// Enough that the import is still under way when a tenth of it has been seen.
 const IMPORTED_KEYS: usize = 20_000;

@@ -3,25 +3,26 @@
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::{Command, Stdio};
 
-use crate::harness::{PROGRAM, assert_refused, eventually, hold_port, request, run, signal, stdout_of};
+use openraft_test_support::http::request;
+use openraft_test_support::ports::free_low_ports;
+use openraft_test_support::process::{Process, signal};
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{PROGRAM, assert_refused, run, stdout_of};
 
 /// A demo that runs, and what it printed until it was ready. If it is dropped, so are its nodes.
 struct Demo {
-    child: Child,
+    child: Process,
     printed: String,
 }
 
 impl Demo {
     fn start(dir: &Path, base_port: Option<u16>) -> Self {
-        let child = Command::new(PROGRAM)
-            .args(arguments(dir, base_port))
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments(dir, base_port)).stdin(Stdio::null()).stdout(Stdio::piped());
+        let child = Process::spawn(&mut command).unwrap();
         let mut demo = Self { child, printed: String::new() };
         let stdout = BufReader::new(demo.child.stdout.take().unwrap());
         for line in stdout.lines() {
@@ -40,27 +41,15 @@ impl Demo {
     }
 }
 
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.child.kill(); // It may have ended in order.
-        let _ = self.child.wait();
-    }
-}
-
 fn arguments(dir: &Path, base_port: Option<u16>) -> Vec<String> {
     let mut arguments = vec!["demo".to_owned(), "--dir".to_owned(), dir.display().to_string()];
     arguments.extend(base_port.map(|port| format!("--base-port={port}")));
     arguments
 }
 
-/// Three free ports in a row, below those that the system gives to outgoing connections. Each call returns others.
+/// The first of three free ports in a row.
 fn free_base_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let offset = u16::try_from(std::process::id() % 1000).unwrap() * 10;
-    std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
-        .map(|i: u16| 12_000 + (offset + 10 * i) % 10_000)
-        .find(|port| (0..3).all(|i| hold_port(Ipv4Addr::LOCALHOST, port + i).is_ok()))
-        .unwrap()
+    free_low_ports(Ipv4Addr::LOCALHOST, 3)
 }
 
 #[test]

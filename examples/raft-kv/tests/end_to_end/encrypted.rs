@@ -3,8 +3,12 @@
 use std::fs;
 use std::process::Output;
 
-use crate::certificates::{Ca, Files};
-use crate::harness::{Cluster, assert_refused, eventually, request_with, run, signal, stdout_of};
+use openraft_test_support::certificates::{Ca, Files};
+use openraft_test_support::http::request_with;
+use openraft_test_support::process::signal;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, run, stdout_of};
 
 fn options(files: &Files) -> Vec<String> {
     let files = [("--tls-cert", &files.cert), ("--tls-key", &files.key), ("--tls-ca", &files.ca)];

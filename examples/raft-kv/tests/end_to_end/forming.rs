@@ -1,6 +1,8 @@
 //! A cluster that is not formed yet: nodes that say for whom they wait.
 
-use crate::harness::{Cluster, eventually};
+use openraft_test_support::wait::eventually;
+
+use crate::harness::Cluster;
 
 #[test]
 fn a_node_without_its_peers_lives_is_not_ready_and_says_for_whom_it_waits() {

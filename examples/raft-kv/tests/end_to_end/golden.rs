@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft_node::adapters::{EntryPayload, IdentityStore};
 use openraft_node::storage_sled::{SledOptions, SledStore};
 use openraft_node::{App, Consistency, LogId, Node, NodeTypes, Survivor, go_back};
+use openraft_test_support::files::copy_dir;
 use raft_kv::state::{Command, KvState};
 use tempfile::TempDir;
 
@@ -23,10 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 fn copy() -> TempDir {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-0.1.0/node");
     let copy = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(kept).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
-    }
+    copy_dir(&kept, copy.path());
     copy
 }
 

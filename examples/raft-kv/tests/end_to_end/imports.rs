@@ -3,7 +3,10 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, PROGRAM, assert_refused, eventually, signal};
+use openraft_test_support::process::signal;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, PROGRAM, assert_refused};
 
 #[test]
 fn files_of_every_kind_are_imported_and_what_is_not_understood_changes_nothing() {

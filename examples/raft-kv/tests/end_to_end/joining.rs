@@ -1,6 +1,9 @@
 //! Nodes that join a running cluster, leave it and come back.
 
-use crate::harness::{Cluster, assert_refused, eventually, request, stdout_of};
+use openraft_test_support::http::request;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 /// Waits until the leader lists node `id` with this role.
 pub(crate) fn becomes(cluster: &Cluster, endpoints: &str, id: usize, role: &str) {

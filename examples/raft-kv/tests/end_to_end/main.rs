@@ -1,6 +1,6 @@
 //! End-to-end tests: real processes of `raft-kv` on loopback, real disks, real signals.
 //!
-//! - `harness`: a cluster of processes, the client, and a small HTTP client of its own.
+//! - `harness`: a cluster of processes, and the client.
 //! - `bench`: the load generator.
 //! - `serving`: what a healthy cluster does; `conditions`: writes that ask for a version; `demo`: the demo.
 //! - `results`: as JSON, and health as an exit code.
@@ -17,8 +17,6 @@ mod access;
 mod addresses;
 mod backups;
 mod bench;
-#[path = "../../../../network-http/tests/network/certificates.rs"]
-mod certificates;
 mod conditions;
 mod crashes;
 mod demo;

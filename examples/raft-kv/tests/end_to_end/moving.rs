@@ -6,7 +6,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, eventually, request, signal, stdout_of};
+use openraft_test_support::http::request;
+use openraft_test_support::process::signal;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, stdout_of};
 use crate::joining::becomes;
 
 /// A client that writes all the time.

@@ -1,7 +1,9 @@
 //! A cluster without a quorum. Messages and exit codes distinguish a write that was not proposed from one with an
 //! unknown outcome.
 
-use crate::harness::{Cluster, assert_refused, eventually, stdout_of};
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn a_write_that_the_leader_cannot_commit_is_of_unknown_outcome() {

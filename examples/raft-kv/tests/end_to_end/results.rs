@@ -1,8 +1,9 @@
 //! Results as JSON, for programs; and the health of nodes as an exit code, for scripts.
 
+use openraft_test_support::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, assert_refused, eventually, stdout_of};
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 /// What a command prints with `--json`: an object on each line.
 fn results(cluster: &Cluster, command: &str, arguments: &[&str]) -> Vec<Value> {

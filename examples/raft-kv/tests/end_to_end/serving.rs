@@ -1,6 +1,10 @@
 //! What a healthy cluster does, by the client and by plain HTTP, on every node.
 
-use crate::harness::{Cluster, assert_refused, eventually, request_with, signal, stdout_of};
+use openraft_test_support::http::request_with;
+use openraft_test_support::process::signal;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn every_node_takes_writes_and_reads_them_back_linearizably() {

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, signal, stdout_of};
+use openraft_test_support::process::signal;
+
+use crate::harness::{Cluster, stdout_of};
 use crate::moving::move_a_cluster;
 
 #[test]

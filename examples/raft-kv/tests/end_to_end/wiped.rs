@@ -1,6 +1,9 @@
 //! Directories that were lost: two wiped nodes of three must never become a cluster of their own.
 
-use crate::harness::{Cluster, copy, eventually, stdout_of};
+use openraft_test_support::files::copy_dir;
+use openraft_test_support::wait::eventually;
+
+use crate::harness::{Cluster, stdout_of};
 
 #[test]
 fn two_wiped_nodes_of_three_form_no_second_cluster_and_everyone_says_what_it_waits_for() {
@@ -62,7 +65,7 @@ fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so_until_it_is
     let id = (1..=3).find(|id| *id != started.leader).unwrap();
     stdout_of(&cluster.client("put", &["k", "old"]));
     cluster.stop(id);
-    copy(&cluster.data(id), &cluster.data(4));
+    copy_dir(&cluster.data(id), &cluster.data(4));
     cluster.start_node(id);
     stdout_of(&cluster.client("put", &["k", "new"]));
     eventually("the node to have the write", || {

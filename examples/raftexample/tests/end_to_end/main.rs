@@ -7,14 +7,9 @@ mod harness;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use harness::{Cluster, eventually, hold_port};
-
-#[tokio::test]
-async fn a_node_can_listen_on_a_port_while_another_process_has_a_copy_of_the_socket_that_held_it() {
-    let held = hold_port([127, 0, 0, 1].into(), 0).unwrap();
-    let node = tokio::net::TcpListener::bind(held.local_addr().unwrap()).await;
-    assert!(node.is_ok(), "{node:?}");
-}
+use harness::Cluster;
+use openraft_test_support::http::{request, request_with};
+use openraft_test_support::wait::eventually;
 
 #[test]
 fn a_put_is_acknowledged_once_it_is_committed_and_then_every_node_reads_it() {
@@ -29,10 +24,10 @@ fn a_put_is_acknowledged_once_it_is_committed_and_then_every_node_reads_it() {
     cluster.kill(2);
     cluster.kill(3);
     let answer = cluster.request(1, "PUT", "/key", "by one of three").expect("an answer");
-    assert!(matches!(answer.status, 503 | 504), "{} {}", answer.status, answer.body);
+    assert!(matches!(answer.status, 503 | 504), "{} {}", answer.status, answer.text());
     // A stale read needs no other node, and returns only committed data.
     let stale = cluster.request(1, "GET", "/key?consistency=stale", "").expect("an answer");
-    assert_eq!((stale.status, stale.body.as_str()), (200, "from 3"));
+    assert_eq!((stale.status, stale.text().as_str()), (200, "from 3"));
     assert_eq!(cluster.status(1, "GET", "/key", ""), 503);
 }
 
@@ -52,7 +47,13 @@ fn requests_that_are_not_understood_are_answered_with_what_there_is() {
     }
     assert_eq!(cluster.status(1, "POST", "/2", "not a URL"), 400);
     for method in ["PUT", "POST", "DELETE"] {
-        let of_a_page = cluster.client(1).request_with(method, "/2", "origin: http://localhost:9\r\n", &url);
+        let of_a_page = request_with(
+            &cluster.client_address(1),
+            method,
+            "/2",
+            &["origin: http://localhost:9"],
+            url.as_bytes(),
+        );
         assert_eq!(of_a_page.expect("an answer").status, 403, "{method}");
     }
     assert_eq!(cluster.status(1, "GET", "/key?consistency=perhaps", ""), 400);
@@ -85,7 +86,7 @@ fn what_was_acknowledged_is_there_after_stops_before_and_during_replay() {
 fn a_stop_with_writes_in_flight_loses_none_that_was_acknowledged() {
     let mut cluster = Cluster::start(1, &[]);
     let ended = AtomicBool::new(false);
-    let address = cluster.client(1);
+    let address = cluster.client_address(1);
     let acknowledged: Vec<String> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..4)
             .map(|writer| {
@@ -93,7 +94,8 @@ fn a_stop_with_writes_in_flight_loses_none_that_was_acknowledged() {
                 scope.spawn(move || {
                     let keys = (0..).map(|i| format!("/{writer}-{i}"));
                     let going = keys.take_while(|_| !ended.load(Ordering::Relaxed));
-                    going.filter(|key| address.status("PUT", key, key) == Some(204)).collect::<Vec<_>>()
+                    let put = |key: &str| request(address, "PUT", key, key.as_bytes());
+                    going.filter(|key| put(key).is_ok_and(|answer| answer.status == 204)).collect::<Vec<_>>()
                 })
             })
             .collect();
@@ -113,8 +115,9 @@ fn a_stop_with_writes_in_flight_loses_none_that_was_acknowledged() {
 fn a_node_waits_until_it_is_added_then_serves_and_is_a_member_after_a_restart() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.start_node(4);
-    let waits = eventually(|| cluster.log(4).contains("node 4 is not announced yet").then_some(()));
-    assert!(waits.is_some(), "{}", cluster.log(4));
+    eventually("node 4 to say that it waits", || {
+        cluster.log(4).contains("node 4 is not announced yet").then_some(())
+    });
     let url = cluster.url(4);
     assert_eq!(cluster.status(2, "POST", "/4", &url), 204);
     assert_eq!(cluster.get(4, "/started").as_deref(), Some("yes"));
@@ -150,8 +153,7 @@ fn a_new_node_catches_up_from_a_snapshot_where_the_log_no_longer_reaches_back() 
     for i in 0..100 {
         assert_eq!(cluster.status(1, "PUT", &format!("/{i}"), &i.to_string()), 204);
     }
-    let built = eventually(|| (cluster.log(1).matches("snapshot built").count() >= 3).then_some(()));
-    assert!(built.is_some(), "{}", cluster.log(1));
+    eventually("three snapshots", || (cluster.log(1).matches("snapshot built").count() >= 3).then_some(()));
     // Purged entries may still be in memory and be sent from there. A restart drops them.
     cluster.stop(1);
     cluster.start_node(1);

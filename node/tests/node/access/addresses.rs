@@ -3,9 +3,10 @@
 use openraft_node::api::LEADER_HEADER;
 use openraft_node::axum::Router;
 use openraft_node::{Client, NodeStatus, Role};
+use openraft_test_support::ports::addresses;
 
 use super::{LONG, Shows, builder, text, tokens};
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn at_its_address_for_clients_a_node_serves_without_naming_the_address_of_the_leader() {

@@ -14,12 +14,13 @@ use openraft_node::exchange::{Answer, Connections, Dialer, Exchange, Request, en
 use openraft_node::{
     Client, Consistency, Node, NodeBuilder, NodeTypes, OfApp, Role, Tls, TlsFiles, TlsMode, Token,
 };
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::ports::addresses;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::certificates::Ca;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// Longer than anything here takes.
 const LONG: Duration = Duration::from_secs(60);

@@ -9,10 +9,11 @@ use openraft_node::axum::routing::{get, post};
 use openraft_node::exchange::Answer;
 use openraft_node::network_http::{KNOWN_VERSION_HEADER, WIRE_VERSION};
 use openraft_node::{ClusterVersion, Node};
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::ports::addresses;
 
 use super::{Builder, LONG, Shows, builder, certificate, host, text, tokens};
-use crate::certificates::Ca;
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 /// Each route with the lowest role that may use it; `None` if it needs no credentials.
 const ROUTES: &[(&str, Option<Role>)] = &[

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use futures::TryStreamExt;
 use openraft_node::{Backup, BackupError, Consistency, Node};
+use openraft_test_support::wait::soon;
 
-use super::{alone, contents, sendable, soon};
+use super::{alone, contents, sendable};
 use crate::shared::{Words, end};
 
 const ADDRESS: &str = "127.0.0.1:9";

@@ -6,16 +6,12 @@ mod recoveries;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use openraft_node::Node;
+use openraft_test_support::ports::listeners;
+use openraft_test_support::wait::soon;
 
-use crate::shared::{Words, listeners, tokio_listener};
-
-/// Waits for the result, with a time limit that only a failing test reaches.
-async fn soon<T>(coming: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), coming).await.expect("it takes too long")
-}
+use crate::shared::{Words, tokio_listener};
 
 /// Compiles only if a program can spawn the future.
 fn sendable<F: Future + Send>(future: F) -> F {

@@ -5,8 +5,11 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use openraft_node::{Consistency, Examination, RecoveryError, Survivor};
+use openraft_test_support::files::copy_dir;
+use openraft_test_support::ports::listeners;
+use openraft_test_support::wait::soon;
 
-use super::{alone, contents, sendable, soon};
+use super::{alone, contents, sendable};
 use crate::shared::end;
 
 fn word(number: usize) -> String {
@@ -57,14 +60,6 @@ fn flip(dir: &Path, text: &str) {
     damage(dir, text, |bytes, at| bytes[at] ^= 1);
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for (path, bytes) in contents(from) {
-        let copy = to.join(path.strip_prefix(from).unwrap());
-        if path.is_dir() { fs::create_dir(copy) } else { fs::write(copy, bytes) }.unwrap();
-    }
-}
-
 /// Recovers `dir`. Returns what it has said of its changes, and where it has kept a copy.
 async fn recover(dir: &Path, sources: &[&Path]) -> (String, PathBuf) {
     let mut opened = Vec::new();
@@ -91,7 +86,7 @@ async fn looking_changes_no_byte_of_a_directory_of_the_first_release() {
     let dir = root.path().join("data");
     let golden =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/raft-kv/tests/golden/data-0.1.0/node");
-    copy(&golden, &dir);
+    copy_dir(&golden, &dir);
     let before = contents(&dir);
     let found = Examination::read(&dir).await.unwrap();
     assert!(!found.is_damaged() && found.groups[0].writes > 0, "{found:?}");
@@ -158,7 +153,7 @@ async fn a_damaged_snapshot_and_a_damaged_entry_are_taken_from_another_directory
     let [dir, source, foreign] = ["damaged", "source", "foreign"].map(|name| root.path().join(name));
     written(&dir, true).await;
     written(&foreign, true).await;
-    copy(&dir, &source);
+    copy_dir(&dir, &source);
     flip(&dir.join("snapshots"), "word 03");
     flip(&dir.join("log"), "word 15");
     let refused = Survivor::open(&dir).await.unwrap().prepare(None, Vec::new()).await.err();
@@ -239,7 +234,7 @@ async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
             }
 
             let stores = [store.identity().replica.store_id, StoreId(2), StoreId(3)];
-            let nodes = crate::shared::listeners(3).into_iter().zip(stores);
+            let nodes = listeners(3).into_iter().zip(stores);
             let three =
                 Membership::new_initial(nodes.map(|((id, at, _), store)| (id, store, BasicNode::new(at))));
             let three = three.with_version(meta.membership.membership.version());

@@ -1,7 +1,5 @@
 //! Programs that are no nodes, and use the application of a cluster.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,11 +8,14 @@ use std::time::Duration;
 use openraft_node::{
     Client, ClientSession, ClusterVersion, Consistency, Node, RaftMetrics, ReadError, WriteError, axum,
 };
+use openraft_test_support::http::request;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::nodes::{Words, addresses, end, node, soon};
+use super::nodes::{Words, end, node};
 
 /// Three nodes that serve clients.
 async fn served(dir: &Path) -> (Vec<(u64, String)>, Vec<Node<Words>>) {
@@ -29,18 +30,9 @@ async fn served(dir: &Path) -> (Vec<(u64, String)>, Vec<Node<Words>>) {
 }
 
 /// The status and the body of the answer.
-fn post(address: &str, path: &str, json: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(address).unwrap();
-    let length = json.len();
-    write!(
-        stream,
-        "POST /node/v1/app/{path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{json}"
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().to_owned(), body.to_owned())
+fn post(address: &str, path: &str, json: &str) -> (u16, String) {
+    let answer = request(address, "POST", &format!("/node/v1/app/{path}"), json.as_bytes()).unwrap();
+    (answer.status, answer.text())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,18 +247,18 @@ async fn other_languages_write_and_read_in_json() {
     let (list, nodes) = served(dir.path()).await;
     let asked = tokio::task::spawn_blocking(move || {
         let address = &list[1].1;
-        assert_eq!(post(address, "write", "\"a \\\"word\\\"\""), ("200".to_owned(), "1".to_owned()));
-        assert_eq!(post(address, "read", "0"), ("200".to_owned(), "\"a \\\"word\\\"\"".to_owned()));
-        assert_eq!(post(address, "read?consistency=stale", "0").0, "200");
+        assert_eq!(post(address, "write", "\"a \\\"word\\\"\""), (200, "1".to_owned()));
+        assert_eq!(post(address, "read", "0"), (200, "\"a \\\"word\\\"\"".to_owned()));
+        assert_eq!(post(address, "read?consistency=stale", "0").0, 200);
         let answer = post(address, "session", "");
-        assert_eq!(answer.0, "200");
+        assert_eq!(answer.0, 200);
         let session = answer.1.split('"').nth(3).unwrap().to_owned();
         for _ in 0..2 {
             let path = format!("write?session={session}&number=1");
-            assert_eq!(post(address, &path, "\"once\""), ("200".to_owned(), "2".to_owned()));
+            assert_eq!(post(address, &path, "\"once\""), (200, "2".to_owned()));
         }
         let (status, said) = post(address, "write?session=5&number=1", "\"never\"");
-        assert!(status == "409" && said.contains("session_over"), "{status} {said}");
+        assert!(status == 409 && said.contains("session_over"), "{status} {said}");
         for (path, body, words) in [
             ("write", "5", "the body is no"),
             ("write", "", "the body is no"),
@@ -276,7 +268,7 @@ async fn other_languages_write_and_read_in_json() {
             ("read?consistency=lease", "0", "lease reads are off"),
         ] {
             let (status, said) = post(address, path, body);
-            assert!(status == "400" && said.contains(words), "{path} {body}: {status} {said}");
+            assert!(status == 400 && said.contains(words), "{path} {body}: {status} {said}");
         }
     });
     soon(asked).await.unwrap();

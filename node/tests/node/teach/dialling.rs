@@ -6,12 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use openraft_node::{Group, Node, Tls, TlsFiles, Token};
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::wait::{soon, until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::nodes::{Builder, Words, end, soon, until};
+use super::nodes::{Builder, Words, end};
 use super::table::{explained, fits};
-use crate::certificates::Ca;
 
 /// What becomes of the connections that one node opens to another.
 #[derive(Clone, Copy, PartialEq)]

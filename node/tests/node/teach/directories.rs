@@ -1,8 +1,9 @@
 //! Directories that belong to another node, hold no store, or cannot be used.
 
 use openraft_node::Node;
+use openraft_test_support::ports::addresses;
 
-use super::nodes::{Words, addresses, end, node, refusal};
+use super::nodes::{Words, end, node, refusal};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_one_directory_are_refused() {

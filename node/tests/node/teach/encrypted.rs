@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use openraft_node::{Consistency, Node, Tls, TlsFiles, TlsMode, Token};
+use openraft_test_support::certificates::{Ca, Files};
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 
-use super::nodes::{Builder, Words, addresses, cluster, end, lead, node, refusal, soon, why_not_written};
+use super::nodes::{Builder, Words, cluster, end, lead, node, refusal, why_not_written};
 use super::table::explained;
-use crate::certificates::{Ca, Files};
 
 fn open(files: Files) -> Tls {
     Tls::open(TlsFiles { cert: files.cert, key: files.key, ca: files.ca }).unwrap()

@@ -1,13 +1,16 @@
 //! Clusters that do not form. The error names the missing node, its address, and the problem there.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener};
 
 use openraft_node::axum::Router;
 use openraft_node::{Consistency, Node};
+use openraft_test_support::http::asynchronous::request_with;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 
-use super::nodes::{Words, addresses, cluster, end, node, soon, why_not_written};
+use super::nodes::{Words, cluster, end, node, why_not_written};
 use super::table::explained;
 
 fn word() -> String {
@@ -161,22 +164,13 @@ async fn a_new_node_that_would_form_a_cluster_which_is_there_already_is_told_to_
     end(nodes.into_iter().chain([late])).await;
 }
 
-/// Asks a node to form a cluster as a node with another version of the wire format does, and returns its answer.
-fn ask_in_version(version: &str, address: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    let head = "POST /raft/form HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-length: 0\r\n";
-    stream.write_all(format!("{head}x-raft-wire-version: {version}\r\n\r\n").as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_version_of_the_library_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
     let node = first_of(&dir, &addresses(2).remove(1).1).await;
     let address = node.address().to_owned();
-    let answer = tokio::task::spawn_blocking(move || ask_in_version("999", &address)).await.unwrap();
+    let answer =
+        request_with(&address, "POST", "/raft/form", &["x-raft-wire-version: 999"], b"").await.text();
     explained(
         &answer,
         "it speaks version … of the wire format, and you version …: run programs with one version",

@@ -1,8 +1,10 @@
 //! Nodes that do not get into a cluster, or are no longer in it.
 
 use openraft_node::Node;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 
-use super::nodes::{Words, addresses, cluster, end, lead, node, soon, why_not_written};
+use super::nodes::{Words, cluster, end, lead, node, why_not_written};
 
 fn word() -> String {
     "word".to_owned()

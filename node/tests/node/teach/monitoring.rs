@@ -7,10 +7,12 @@ use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
 use openraft_node::{Node, Raft, Tls, TlsFiles};
+use openraft_test_support::certificates::Ca;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::{soon, until};
 use tower_service::Service;
 
-use super::nodes::{Words, addresses, cluster, end, node, soon, until};
-use crate::certificates::Ca;
+use super::nodes::{Words, cluster, end, node};
 use crate::shared::BAD_LAST_WORD;
 
 /// All names of metrics in `text`.

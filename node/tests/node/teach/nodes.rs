@@ -1,18 +1,17 @@
 //! Helpers that start misconfigured nodes and check their error messages.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use openraft_node::{App, Node, NodeBuilder, NodeTypes, OfApp};
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::{PATIENCE, soon};
 
 use super::table;
-pub(crate) use crate::shared::{Words, addresses, end};
+pub(crate) use crate::shared::{Words, end};
 
 /// An application's node that is being described.
 pub(crate) type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
-
-/// Longer than anything here takes.
-const LONG: Duration = Duration::from_secs(60);
 
 /// Node `id` in its own directory below `dir`, with short timeouts.
 pub(crate) fn node<A: App>(dir: &Path, id: u64) -> Builder<A> {
@@ -48,21 +47,6 @@ pub(crate) async fn lead<A: App, B: App>(node: &Node<A>, other: &Node<B>) {
     soon(leads).await;
 }
 
-/// Waits for the result, with a time limit that only a failing test reaches.
-pub(crate) async fn soon<T>(coming: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, coming).await.expect("it takes too long")
-}
-
-/// Waits until something holds, with the same limit.
-pub(crate) async fn until(holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    soon(waiting).await;
-}
-
 /// The error with which a node refuses to start. It must match this `row` of the table.
 pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
     let words = match soon(builder.start()).await {
@@ -90,6 +74,6 @@ pub(crate) async fn why_not_written<A: App>(
             table::explained(&words, row);
             return words;
         }
-        assert!(begun.elapsed() < LONG, "it says {words:?} and never {row:?}");
+        assert!(begun.elapsed() < PATIENCE, "it says {words:?} and never {row:?}");
     }
 }

@@ -4,8 +4,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use openraft_node::{Consistency, Node, WriteError};
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 
-use super::nodes::{Words, addresses, cluster, end, node, soon, why_not_written};
+use super::nodes::{Words, cluster, end, node, why_not_written};
 use super::table::explained;
 use super::upgrading::{Loose, LooseCommand, Vague};
 

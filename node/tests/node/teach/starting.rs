@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use super::nodes::{Builder, Words, addresses, node, refusal};
+use openraft_test_support::ports::addresses;
+
+use super::nodes::{Builder, Words, node, refusal};
 use super::table::explained;
 
 fn any() -> (tempfile::TempDir, Builder<Words>) {

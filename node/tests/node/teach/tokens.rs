@@ -11,11 +11,13 @@ use futures::{FutureExt, TryStreamExt};
 use openraft_adapters::{Env, Spawn, TaskHandle};
 use openraft_network_http::WIRE_VERSION;
 use openraft_node::{Backup, Consistency, Fatal, Node, Survivor, Token, WriteError};
+use openraft_test_support::http::asynchronous::request_with;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::{soon, until};
 use tempfile::TempDir;
 
-use super::nodes::{Builder, Words, addresses, end, lead, node, refusal, soon, why_not_written};
+use super::nodes::{Builder, Words, end, lead, node, refusal, why_not_written};
 use super::table::explained;
-use crate::http::request_with;
 
 const OLD: &str = "the-first-token-of-this-cluster";
 const NEW: &str = "the-second-token-of-this-cluster";
@@ -28,15 +30,6 @@ const ANOTHER: &str = "it sends another token: the first line of the file must b
 
 fn word() -> String {
     "word".to_owned()
-}
-
-async fn until(condition: impl Fn() -> bool) {
-    soon(async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
 }
 
 /// The directories of some nodes, and the list of those that form the cluster.
@@ -291,8 +284,9 @@ async fn a_node_does_not_start_with_the_token_of_a_client() {
 
 /// Whether `node` refuses an empty request to `path` for its token. Otherwise it must find fault with the content.
 async fn refuses(node: &Node<Words>, path: &str, token: Option<&str>) -> bool {
-    let token = token.map_or_else(String::new, |token| format!("authorization: Bearer {token}\r\n"));
-    let headers = format!("x-raft-wire-version: {WIRE_VERSION}\r\n{token}");
+    let version = format!("x-raft-wire-version: {WIRE_VERSION}");
+    let token = token.map(|token| format!("authorization: Bearer {token}"));
+    let headers: Vec<&str> = [version.as_str()].into_iter().chain(token.as_deref()).collect();
     let answer = request_with(node.address(), "POST", path, &headers, b"").await;
     assert!([400, 403].contains(&answer.status), "{answer:?}");
     answer.status == 403

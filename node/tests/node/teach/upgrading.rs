@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use openraft_node::{App, Consistency, LogId, Node};
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::nodes::{addresses, end, lead, node, refusal, soon, why_not_written};
+use super::nodes::{end, lead, node, refusal, why_not_written};
 use super::table::explained;
 
 /// One version of a program: what it does and replies depends on its types alone.

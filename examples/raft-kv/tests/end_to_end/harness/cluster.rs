@@ -1,36 +1,25 @@
 //! Three `serve` processes in a temporary directory, and two that may join them.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::net::Ipv4Addr;
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::{Command, Output, Stdio};
 
-use tempfile::TempDir;
-use tokio::net::TcpSocket;
+use openraft_test_support::http::{Response, request};
+use openraft_test_support::nodes::NodeProcesses;
+use openraft_test_support::ports::free_addresses;
+use openraft_test_support::process::Process;
+use openraft_test_support::wait::eventually;
 
-use super::{PROGRAM, Response, eventually, request, run, run_with};
+use super::{PROGRAM, run, run_with};
 
 /// A cluster. Dropping it ends its processes and removes its directory.
 pub(crate) struct Cluster {
-    dir: TempDir,
     addresses: Vec<String>,
-    nodes: Vec<Option<Child>>,
+    nodes: NodeProcesses,
     options: Vec<String>,
     /// What the nodes that join are given instead of the list.
     joins: BTreeMap<usize, Vec<String>>,
-}
-
-/// A process that ends with this value, also if a test fails.
-pub(crate) struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill(); // It may be gone already.
-        let _ = self.0.wait();
-    }
 }
 
 /// How a cluster is found after a start.
@@ -39,49 +28,16 @@ pub(crate) struct Started {
     pub(crate) leader: usize,
 }
 
-/// Sends a signal, by the name that `kill` knows.
-pub(crate) fn signal(pid: u32, name: &str) {
-    let status = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status().unwrap();
-    assert!(status.success(), "kill -{name} {pid} failed");
-}
-
 /// How many nodes form the cluster; the others may join it.
 const FOUNDERS: usize = 3;
 const NODES: usize = 5;
 
-/// A free address for every node. Every cluster has a loopback address of its own where the system has more than one, so that no
-/// outgoing connection can take the port of a node that is down for a moment.
-fn free_addresses(host: Ipv4Addr) -> Vec<String> {
-    // Keep all ports bound until all are chosen, because the system may reuse a released port at once.
-    let hold = || hold_port(host, 0).or_else(|_| hold_port(Ipv4Addr::LOCALHOST, 0));
-    let held: Vec<TcpSocket> = (0..NODES).map(|_| hold().unwrap()).collect();
-    held.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect()
-}
-
-/// A socket that has this port, or any free one if it is 0, and does not listen. A process that another test starts at this
-/// moment has a copy of the socket until it executes its program. A copy that listens would keep a node from listening there.
-pub(crate) fn hold_port(host: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
-    socket.bind((host, port).into())?;
-    Ok(socket)
-}
-
-fn own_host() -> Ipv4Addr {
-    static NEXT: AtomicU32 = AtomicU32::new(2);
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    Ipv4Addr::new(127, 1 + high % 250, low, u8::try_from(number).expect("fewer than 250 clusters"))
-}
-
 impl Cluster {
     /// Three nodes that do not run yet, each to be started with `options` besides its own.
     pub(crate) fn prepare(options: &[&str]) -> Self {
-        let host = own_host();
         Self {
-            dir: tempfile::tempdir().unwrap(),
-            addresses: free_addresses(host),
-            nodes: (0..NODES).map(|_| None).collect(),
+            addresses: free_addresses(NODES).unwrap().iter().map(ToString::to_string).collect(),
+            nodes: NodeProcesses::default(),
             joins: BTreeMap::new(),
             options: options.iter().map(|option| (*option).to_owned()).collect(),
         }
@@ -123,9 +79,8 @@ impl Cluster {
 
     /// The same, with further options for this start.
     pub(crate) fn start_node_with(&mut self, id: usize, options: &[&str]) {
-        assert!(self.nodes[id - 1].is_none(), "node {id} runs already");
-        let log = OpenOptions::new().create(true).append(true).open(self.log(id)).unwrap();
-        self.nodes[id - 1] = Some(self.command(id).args(options).stderr(log).spawn().unwrap());
+        let mut command = self.command(id);
+        self.nodes.start(id, command.args(options));
     }
 
     /// Starts node `id` and waits until it answers, whether it leads or waits for others.
@@ -137,16 +92,8 @@ impl Cluster {
     /// Starts node `id` by a program that sets how signals are taken, and then becomes the node.
     pub(crate) fn start_node_by(&mut self, id: usize, program: &[&str]) {
         let node = self.command(id);
-        let log = OpenOptions::new().create(true).append(true).open(self.log(id)).unwrap();
-        let child = Command::new(program[0])
-            .args(&program[1..])
-            .arg(node.get_program())
-            .args(node.get_args())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        self.nodes[id - 1] = Some(child.unwrap());
+        let mut command = Command::new(program[0]);
+        self.nodes.start(id, command.args(&program[1..]).arg(node.get_program()).args(node.get_args()));
     }
 
     /// Starts node `id` once more, on another directory and at another address, until the returned process is dropped; its log
@@ -157,18 +104,18 @@ impl Cluster {
         member: usize,
         data: &Path,
         address: &str,
-    ) -> (Running, PathBuf) {
-        let path = self.dir.path().join(format!("copy-{id}.log"));
-        let child = Command::new(PROGRAM)
+    ) -> (Process, PathBuf) {
+        let path = self.nodes.dir().join(format!("copy-{id}.log"));
+        let mut command = Command::new(PROGRAM);
+        command
             .args(["serve", "--id", &id.to_string(), "--listen", address, "--join", self.address(member)])
             .arg("--data")
             .arg(data)
             .args(&self.options)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::create(&path).unwrap())
-            .spawn();
-        (Running(child.unwrap()), path)
+            .stderr(File::create(&path).unwrap());
+        (Process::spawn(&mut command).unwrap(), path)
     }
 
     /// From its next start on, node `id` is at `address`, and every node's list says so.
@@ -206,16 +153,12 @@ impl Cluster {
 
     /// SIGKILL to several before waiting for any.
     pub(crate) fn kill_at_once(&mut self, ids: &[usize]) {
-        let mut children: Vec<Child> =
-            ids.iter().map(|id| self.nodes[id - 1].take().expect("it runs")).collect();
-        children.iter_mut().for_each(|child| child.kill().unwrap());
-        children.iter_mut().for_each(|child| assert!(!child.wait().unwrap().success()));
+        self.nodes.kill(ids);
     }
 
     /// Takes note that node `id`, which was sent SIGKILL, is gone.
     pub(crate) fn reap(&mut self, id: usize) {
-        let mut child = self.nodes[id - 1].take().expect("it ran");
-        assert!(!child.wait().unwrap().success());
+        assert!(!self.nodes.wait_for_end(id).success());
     }
 
     /// Sends SIGTERM, and checks that the node shuts down cleanly.
@@ -225,15 +168,12 @@ impl Cluster {
 
     /// The same by another signal.
     pub(crate) fn stop_by(&mut self, id: usize, name: &str) {
-        let mut child = self.nodes[id - 1].take().expect("it runs");
-        signal(child.id(), name);
-        let status = child.wait().unwrap();
-        assert!(status.success(), "node {id} ended with {status}");
+        self.nodes.stop(id, name);
     }
 
     /// The process of node `id`.
     pub(crate) fn pid(&self, id: usize) -> u32 {
-        self.nodes[id - 1].as_ref().expect("it runs").id()
+        self.nodes.pid(id)
     }
 
     pub(crate) fn address(&self, id: usize) -> &str {
@@ -252,11 +192,11 @@ impl Cluster {
     }
 
     pub(crate) fn data(&self, id: usize) -> PathBuf {
-        self.dir.path().join(format!("node-{id}"))
+        self.nodes.dir().join(format!("node-{id}"))
     }
 
     pub(crate) fn log(&self, id: usize) -> PathBuf {
-        self.dir.path().join(format!("node-{id}.log"))
+        self.nodes.log_file(id)
     }
 
     /// One HTTP request to node `id`.
@@ -271,7 +211,7 @@ impl Cluster {
 
     /// Waits until every running node knows the same leader, and that one leads.
     pub(crate) fn wait_for_leader(&self) -> Started {
-        let running: Vec<usize> = (1..=FOUNDERS).filter(|id| self.nodes[id - 1].is_some()).collect();
+        let running: Vec<usize> = (1..=FOUNDERS).filter(|id| self.nodes.is_started(*id)).collect();
         eventually("a leader that all running nodes know", || {
             let statuses: Vec<_> = running.iter().filter_map(|id| self.status(*id)).collect();
             let leader = statuses.iter().find(|status| status["role"] == "leader")?;
@@ -300,7 +240,7 @@ impl Cluster {
 
     /// Everything that node `id` holds once it has caught up.
     pub(crate) fn export(&self, id: usize) -> String {
-        let file = self.dir.path().join(format!("export-{id}"));
+        let file = self.nodes.dir().join(format!("export-{id}"));
         let output = self.client_of(self.address(id), "export", &["-o", file.to_str().unwrap()]);
         assert!(output.status.success(), "{output:?}");
         std::fs::read_to_string(file).unwrap()
@@ -308,32 +248,13 @@ impl Cluster {
 
     /// A file in the cluster's directory.
     pub(crate) fn file(&self, name: &str, content: &[u8]) -> PathBuf {
-        let path = self.dir.path().join(name);
+        let path = self.nodes.dir().join(name);
         std::fs::write(&path, content).unwrap();
         path
     }
 
     /// Where a process that the test starts may write.
     pub(crate) fn output_file(&self, name: &str) -> File {
-        File::create(self.dir.path().join(name)).unwrap()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.nodes.iter_mut().flatten() {
-            let _ = child.kill(); // It may be gone already.
-            let _ = child.wait();
-        }
-        if std::thread::panicking() {
-            for id in 1..=NODES {
-                let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                eprintln!(
-                    "--- the end of the log of node {id}\n{}",
-                    lines[lines.len().saturating_sub(40)..].join("\n")
-                );
-            }
-        }
+        File::create(self.nodes.dir().join(name)).unwrap()
     }
 }

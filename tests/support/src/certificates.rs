@@ -1,5 +1,4 @@
 //! Certificates for tests, as an operator would make them.
-#![allow(dead_code)] // Not every test needs every kind.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,8 +6,9 @@ use std::path::{Path, PathBuf};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
 /// A CA, and the directory with its files and those of the certificates that it has signed.
-pub(crate) struct Ca {
-    pub(crate) dir: tempfile::TempDir,
+pub struct Ca {
+    /// The directory. It is removed with this value.
+    pub dir: tempfile::TempDir,
     issuer: Issuer<'static, KeyPair>,
     /// The certificates between those that it signs and the root, in PEM.
     between: String,
@@ -16,23 +16,34 @@ pub(crate) struct Ca {
 
 /// The files of one certificate, with the CA that its owner trusts.
 #[derive(Clone)]
-pub(crate) struct Files {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
+pub struct Files {
+    /// The certificate, followed by those of intermediate CAs.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The certificate of the CA.
+    pub ca: PathBuf,
+}
+
+impl Default for Ca {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Ca {
-    /// All of them have one name.
-    pub(crate) fn new() -> Self {
+    /// A root CA. All that are made so have the same name.
+    pub fn new() -> Self {
         Self::named("the CA")
     }
 
-    pub(crate) fn named(name: &str) -> Self {
+    /// A root CA with this common name.
+    pub fn named(name: &str) -> Self {
         Self::changed(name, |_| {})
     }
 
-    pub(crate) fn changed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
+    /// A root CA whose parameters `change` has changed.
+    pub fn changed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut params = ca_params(name);
         change(&mut params);
@@ -42,7 +53,7 @@ impl Ca {
     }
 
     /// A CA that this one has signed. The owners of its certificates trust this one.
-    pub(crate) fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
+    pub fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
         let mut params = ca_params("between");
         change(&mut params);
@@ -51,17 +62,18 @@ impl Ca {
         Self { dir, issuer: Issuer::new(params, key), between }
     }
 
-    pub(crate) fn file(&self) -> PathBuf {
+    /// The certificate of the root CA.
+    pub fn file(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
 
     /// A certificate with these names, which are DNS names or IP addresses.
-    pub(crate) fn sign(&self, file: &str, names: &[&str]) -> Files {
+    pub fn sign(&self, file: &str, names: &[&str]) -> Files {
         self.sign_changed(file, names, |_| {})
     }
 
     /// A certificate that expired long ago.
-    pub(crate) fn sign_expired(&self, file: &str, names: &[&str]) -> Files {
+    pub fn sign_expired(&self, file: &str, names: &[&str]) -> Files {
         self.sign_changed(file, names, |params| {
             params.not_before = date_time_ymd(2019, 1, 1);
             params.not_after = date_time_ymd(2020, 1, 1);
@@ -69,7 +81,7 @@ impl Ca {
     }
 
     /// A certificate whose parameters `change` has changed.
-    pub(crate) fn sign_changed(
+    pub fn sign_changed(
         &self,
         file: &str,
         names: &[&str],
@@ -83,7 +95,7 @@ impl Ca {
     }
 
     /// A certificate that signed itself. Its owner trusts this CA.
-    pub(crate) fn self_signed(&self, file: &str, names: &[&str]) -> Files {
+    pub fn self_signed(&self, file: &str, names: &[&str]) -> Files {
         let key = KeyPair::generate().unwrap();
         let certificate = params(names).self_signed(&key).unwrap();
         write(self.dir.path(), file, &certificate.pem(), &key, self.file())
