@@ -21,7 +21,7 @@
 //! - `rounds`, `replay`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
-//! - `fuzzing`: the decoders, for tests with hostile input.
+//! - `testing`: with the feature `fuzzing`, the decoders for tests with hostile input.
 
 // Simulations use another store, so this crate may do real I/O: it has its own threads and reads on tokio's blocking ones.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -34,8 +34,6 @@ mod entries;
 mod error;
 mod evidence;
 mod extents;
-#[doc(hidden)]
-pub mod fuzzing;
 mod group;
 mod journal;
 mod log;
@@ -56,6 +54,8 @@ mod state;
 mod store;
 #[doc(hidden)]
 pub mod system;
+#[cfg(feature = "fuzzing")]
+mod testing;
 #[cfg(test)]
 mod tests;
 mod turnover;
@@ -65,3 +65,6 @@ pub use error::{Damage, OpenError};
 pub use log::GroupLog;
 pub(crate) use store::SharedLogs;
 pub use store::{LogMetrics, LogOptions, LogStore};
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use testing::fuzzing;

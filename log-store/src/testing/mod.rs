@@ -1,0 +1,3 @@
+//! Code that only the tests of other packages use.
+
+pub mod fuzzing;
