@@ -7,7 +7,7 @@ use crate::outline::ITEM;
 use crate::record::{HEAD, Kind};
 
 /// A few bytes, such as a vote or a log id. They usually need no allocation.
-pub(crate) type Small = SmallVec<[u8; 32]>;
+pub(crate) type SmallBytes = SmallVec<[u8; 32]>;
 
 /// Appends the encoding of `value` to `out`.
 pub(crate) fn encode_to<W: Extend<u8>>(out: W, value: &impl Serialize) -> W {
@@ -23,18 +23,18 @@ pub(crate) struct Draft<B> {
     /// The parts of the body. If there are none, `repeated` is the body.
     pub(crate) parts: SmallVec<[B; 1]>,
     /// What a start needs of the body. The round's outline repeats it.
-    pub(crate) repeated: Small,
+    pub(crate) repeated: SmallBytes,
 }
 
 impl<B: AsRef<[u8]>> Draft<B> {
     /// A record whose whole body is repeated in the outline.
-    pub(crate) fn repeated(kind: Kind, group: u64, first: u64, count: u32, body: Small) -> Self {
+    pub(crate) fn repeated(kind: Kind, group: u64, first: u64, count: u32, body: SmallBytes) -> Self {
         Self { kind, group, first, count, parts: SmallVec::new(), repeated: body }
     }
 
     /// A record whose body a start does not need.
     pub(crate) fn plain(kind: Kind, group: u64, first: u64, count: u32, body: B) -> Self {
-        Self { kind, group, first, count, parts: [body].into(), repeated: Small::new() }
+        Self { kind, group, first, count, parts: [body].into(), repeated: SmallBytes::new() }
     }
 
     pub(crate) fn body(&self) -> impl Iterator<Item = &[u8]> {

@@ -1,6 +1,6 @@
 //! The evidence of how far the log has reached. By it, a start notices that the log has become shorter.
 //!
-//! The end of a log cannot vouch for itself: a segment whose last block is lost looks like one that was never written further.
+//! The end of a log does not show whether it is complete: a segment whose last block is lost looks like one that was never written further.
 //! So two small files name the last round, in turn. Either is enough, so the loss of one costs nothing.
 //!
 //! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the power fails.

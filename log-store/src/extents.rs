@@ -76,6 +76,14 @@ pub(crate) struct Extents {
     cut: bool,
 }
 
+/// Whether a record that extends an extent gets a point.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddPoint {
+    Always,
+    /// Only if the last point is [`POINT_DISTANCE`] bytes away.
+    IfDistant,
+}
+
 impl Extent {
     fn holds(&self, written: &Written<'_>) -> bool {
         Arc::ptr_eq(&self.segment, written.segment)
@@ -94,10 +102,12 @@ impl Extent {
     }
 
     /// Returns how many points this added.
-    fn extend(&mut self, written: &Written<'_>, point: bool) -> u64 {
+    fn extend(&mut self, written: &Written<'_>, point: AddPoint) -> u64 {
         (self.end, self.bytes) = (written.end, self.bytes + written.bytes);
         if let Points::Here(points) = &mut self.points
-            && points.last().is_none_or(|last| point || written.at - last.at >= POINT_DISTANCE)
+            && points
+                .last()
+                .is_none_or(|last| point == AddPoint::Always || written.at - last.at >= POINT_DISTANCE)
         {
             points.push(Point { first: written.first, at: written.at });
             return 1;
@@ -129,9 +139,9 @@ impl Extent {
 impl Extents {
     /// Entries were appended to the log. Returns how many points this added.
     pub(crate) fn append(&mut self, written: &Written<'_>) -> u64 {
-        let cut = std::mem::take(&mut self.cut);
+        let point = if std::mem::take(&mut self.cut) { AddPoint::Always } else { AddPoint::IfDistant };
         if let Some(last) = self.parts.back_mut().filter(|last| last.holds(written)) {
-            return last.extend(written, cut);
+            return last.extend(written, point);
         }
         self.parts.push_back(Extent::new(written));
         1
@@ -158,7 +168,7 @@ impl Extents {
             .filter(|part| part.holds(written))
         {
             // Other records may be between the two.
-            Some(before) => before.extend(written, true),
+            Some(before) => before.extend(written, AddPoint::Always),
             None => {
                 self.parts.insert(at, Extent::new(written));
                 1

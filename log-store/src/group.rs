@@ -8,7 +8,7 @@ use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, SavedVoteOf, Storag
 use parking_lot::Mutex;
 
 use crate::damaged::Damaged;
-use crate::draft::{Draft, Small, encode_to};
+use crate::draft::{Draft, SmallBytes, encode_to};
 use crate::extents::{Extents, Written};
 use crate::mark::Mark;
 use crate::outline;
@@ -67,18 +67,18 @@ impl<C: RaftTypeConfig> Work<C> {
     pub(crate) fn draft(&self, group: u64) -> Option<Draft<&[u8]>> {
         let small = |kind, first, body| Some(Draft::repeated(kind, group, first, 0, body));
         match self {
-            Work::Vote(vote) => small(Kind::Vote, 0, encode_to(Small::new(), vote)),
-            Work::Truncate(since) => small(Kind::Truncate, *since, Small::new()),
-            Work::Purge(upto) => small(Kind::Purge, upto.index, encode_to(Small::new(), upto)),
+            Work::Vote(vote) => small(Kind::Vote, 0, encode_to(SmallBytes::new(), vote)),
+            Work::Truncate(since) => small(Kind::Truncate, *since, SmallBytes::new()),
+            Work::Purge(upto) => small(Kind::Purge, upto.index, encode_to(SmallBytes::new(), upto)),
             Work::Committed(committed) => {
-                small(Kind::Committed, committed.index, encode_to(Small::new(), committed))
+                small(Kind::Committed, committed.index, encode_to(SmallBytes::new(), committed))
             }
             Work::Mark(mark) => Some(mark.draft()),
-            Work::Remove => small(Kind::Remove, 0, Small::new()),
+            Work::Remove => small(Kind::Remove, 0, SmallBytes::new()),
             Work::Append(entries) | Work::Repair(entries) => {
                 let (kind, repeated) = match self {
                     Work::Append(_) => (Kind::Entries, outline::runs_of(entries)),
-                    _ => (Kind::Moved, Small::new()),
+                    _ => (Kind::Moved, SmallBytes::new()),
                 };
                 entries.first_index().map(|first| Draft {
                     kind,

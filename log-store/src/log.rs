@@ -17,7 +17,7 @@ use crate::extents::Location;
 use crate::group::{Group, Work};
 use crate::mark::Mark;
 use crate::queue::Submission;
-use crate::store::{Handle, ReadOnly};
+use crate::store::{OpenStore, ReadOnly};
 use crate::system::blocking;
 
 /// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as long as
@@ -26,7 +26,7 @@ use crate::system::blocking;
 /// A truncation of purged entries, and an append that would leave a gap, are refused. This ends all writing to this log until the
 /// store is opened again, or the log is removed. The logs of other groups are not affected.
 pub struct GroupLog<C: RaftTypeConfig> {
-    handle: Arc<Handle<C>>,
+    handle: Arc<OpenStore<C>>,
     group: Arc<Group<C>>,
 }
 
@@ -37,7 +37,7 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupLog<C> {
 }
 
 impl<C: RaftTypeConfig> GroupLog<C> {
-    pub(crate) fn new(handle: Arc<Handle<C>>, group: Arc<Group<C>>) -> Self {
+    pub(crate) fn new(handle: Arc<OpenStore<C>>, group: Arc<Group<C>>) -> Self {
         Self { handle, group }
     }
 
@@ -63,7 +63,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let state = self.group.state.lock().to_log_state();
         let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
         let vote = match self.handle.shared.mark() {
-            // This log may be the only true one, and that must not be hidden.
+            // A contradicted log may be the only correct copy, so the mark of the store does not replace its vote.
             _ if state.vote.is_contradicted() => state.vote,
             Mark::None => state.vote,
             Mark::LostVotes => SavedVote::lost(state.vote.vote),
@@ -119,7 +119,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
 }
 
 struct Reader<C: RaftTypeConfig> {
-    handle: Arc<Handle<C>>,
+    handle: Arc<OpenStore<C>>,
     group: Arc<Group<C>>,
 }
 

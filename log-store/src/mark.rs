@@ -1,6 +1,6 @@
 //! `Mark`: what a store remembers of writes that it has lost.
 
-use crate::draft::{Draft, Small};
+use crate::draft::{Draft, SmallBytes};
 use crate::record::{Head, Kind};
 
 /// What a store has lost. A mark holds for all groups. Every later segment begins with it, until a recovery takes it away.
@@ -18,7 +18,7 @@ impl Mark {
     /// Its record. Release 0.2.0 ignores `first`, so it takes both marks for lost votes.
     pub(crate) fn draft<'a>(self) -> Draft<&'a [u8]> {
         let (first, count) = (u64::from(self == Self::SetBack), u32::from(self != Self::None));
-        Draft::repeated(Kind::Mark, 0, first, count, Small::new())
+        Draft::repeated(Kind::Mark, 0, first, count, SmallBytes::new())
     }
 
     /// The mark in a record of this kind.

@@ -8,7 +8,7 @@ use openraft_adapters::engine::RaftEntry;
 use openraft_adapters::{EntryRange, LogIdOf, MembershipOf, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
-use crate::draft::{Draft, Small, encode_to};
+use crate::draft::{Draft, SmallBytes, encode_to};
 use crate::record::{HEAD, Head, Kind};
 
 /// A record of the round.
@@ -81,7 +81,7 @@ impl Outline {
     pub(crate) fn finish(&mut self, ordinal: u32) -> Option<Draft<Vec<u8>>> {
         let Self { count, mut items } = std::mem::take(self);
         (count > 0).then(|| {
-            items.splice(..0, encode_to(Small::new(), &count));
+            items.splice(..0, encode_to(SmallBytes::new(), &count));
             Draft::plain(Kind::Outline, 0, ordinal.into(), count, items)
         })
     }
@@ -105,7 +105,7 @@ impl Item {
 }
 
 /// The runs of these entries, encoded.
-pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Small {
+pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> SmallBytes {
     let run = |run: openraft_adapters::EntryRun<'_, C>| Run::<C> {
         log_id: run.log_id(),
         count: run.count(),
@@ -115,5 +115,5 @@ pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Small {
     // A list in postcard: its length, then its elements.
     entries
         .runs()
-        .fold(encode_to(Small::new(), &entries.runs().count()), |out, one| encode_to(out, &run(one)))
+        .fold(encode_to(SmallBytes::new(), &entries.runs().count()), |out, one| encode_to(out, &run(one)))
 }

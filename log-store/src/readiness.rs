@@ -1,4 +1,4 @@
-//! What the writer needs before a round: room, evidence that names the last round, and a segment. It waits for what is short.
+//! What the writer needs before a round: room, evidence that names the last round, and a segment. If room or descriptors are short, it waits.
 //!
 //! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
 
@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const ROOM_MARGIN: u64 = 1 << 20;
 
 impl<C: RaftTypeConfig> Writer<C> {
-    /// Makes all ready for a round with records of `len` bytes.
+    /// Prepares a round with records of `len` bytes.
     pub(crate) fn make_ready(&mut self, len: usize) -> Result<(), Halt> {
         self.patiently(|writer| writer.check_room(len))?;
         self.patiently(Self::catch_up)?;

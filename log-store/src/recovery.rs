@@ -16,7 +16,7 @@ use crate::journal::{Active, Journal};
 use crate::mark::Mark;
 use crate::replay::Replay;
 use crate::rounds::{End, Rounds};
-use crate::segment::{Segment, Use};
+use crate::segment::{FileUse, Segment};
 use crate::spares::Spares;
 
 pub(crate) type Groups<C> = LiteMap<u64, Arc<Group<C>>>;
@@ -86,10 +86,10 @@ impl<C: RaftTypeConfig> Opened<C> {
             let name = journal.disk.name(id);
             let file = journal.disk.open(id).map_err(|e| OpenError::io(format!("opening {name}"), e))?;
             match Segment::identify(&file, &name)? {
-                Use::Segment(segment) => segments.push(Arc::new(segment)),
-                Use::None => journal.unused.push(file),
-                Use::Unfinished => journal.unfit.push(id),
-                Use::Unknown => {
+                FileUse::Segment(segment) => segments.push(Arc::new(segment)),
+                FileUse::None => journal.unused.push(file),
+                FileUse::Unfinished => journal.unfit.push(id),
+                FileUse::Unknown => {
                     let what = "the disk cannot read which segment the file holds".to_owned();
                     let damage = Damage { file: name, at: 0, what };
                     if journal.evidence.reach().is_none() {

@@ -14,7 +14,7 @@ use crate::group::{Group, Work};
 use crate::mark::Mark;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::recovery::Groups;
-use crate::rounds::{Found, Repeated};
+use crate::rounds::{FoundRecord, RepeatedRecord};
 use crate::segment::Segment;
 use crate::state::GroupState;
 
@@ -33,8 +33,8 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         Self { segment, older, groups: Groups::new(), points: 0, mark: Mark::None }
     }
 
-    pub(crate) fn record(&mut self, found: Found<'_>) -> Result<(), OpenError> {
-        let Found { at, head, body } = found;
+    pub(crate) fn record(&mut self, found: FoundRecord<'_>) -> Result<(), OpenError> {
+        let FoundRecord { at, head, body } = found;
         let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
         let group = self.groups.get(&head.group).cloned();
         let group = group.unwrap_or_else(|| Group::new(head.group));
@@ -76,7 +76,10 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
     }
 
     /// A record that the outline of its round repeats.
-    pub(crate) fn repeated(&mut self, Repeated { at, item, is_whole }: &Repeated) -> Result<(), OpenError> {
+    pub(crate) fn repeated(
+        &mut self,
+        RepeatedRecord { at, item, is_whole }: &RepeatedRecord,
+    ) -> Result<(), OpenError> {
         let at = *at;
         let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
         let head = item.head().ok_or_else(|| damaged("an outline names an unknown record".to_owned()))?;
@@ -88,7 +91,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             let written = Written { segment: &self.segment, at, first, end, bytes: item.record_len() };
             self.points += append(group, runs, &written).map_err(damaged)?;
         } else {
-            self.record(Found { at, head, body: &item.body })?;
+            self.record(FoundRecord { at, head, body: &item.body })?;
         }
         if !is_whole
             && holds_entries

@@ -1,7 +1,7 @@
 //! The rounds of a segment, read again by a start, and where they end.
 //!
-//! A round is what was written and synced at once. The next one is written only after this, so a round vouches for all
-//! earlier ones of its segment. Behind the last whole round there is either nothing, or a round that a power failure or a
+//! A round is what was written and synced at once. The next one is written only after this, so a round proves that all
+//! earlier ones of its segment were synced. Behind the last whole round there is either nothing, or a round that a power failure or a
 //! kill interrupted, or a damaged one. Three rules tell the last two apart:
 //!
 //! - The evidence names this round or a later one. Then it was synced, and is damaged now.
@@ -42,14 +42,14 @@ fn is_outline(rest: &[u8], ordinal: u32, before: usize) -> bool {
 }
 
 /// A record and its position.
-pub(crate) struct Found<'a> {
+pub(crate) struct FoundRecord<'a> {
     pub(crate) at: u64,
     pub(crate) head: Head,
     pub(crate) body: &'a [u8],
 }
 
 /// A record as the outline of its round repeats it.
-pub(crate) struct Repeated {
+pub(crate) struct RepeatedRecord {
     pub(crate) at: u64,
     pub(crate) item: Item,
     /// Whether the record itself is whole.
@@ -71,7 +71,7 @@ impl<'a> Rounds<'a> {
     /// Gives the records of the next round to `each`, if the whole round is there. Returns whether it was.
     pub(crate) fn next<E: From<ReadFailure>>(
         &mut self,
-        mut each: impl FnMut(Found<'_>) -> Result<(), E>,
+        mut each: impl FnMut(FoundRecord<'_>) -> Result<(), E>,
     ) -> Result<bool, E> {
         let Some(len) = self.round_len()? else { return Ok(false) };
         let (seed, start) = (self.window.segment.seed, self.at + HEAD as u64);
@@ -91,7 +91,7 @@ impl<'a> Rounds<'a> {
                 }
                 return Ok(false);
             };
-            records.push(Found { at, head, body: &record[HEAD..] });
+            records.push(FoundRecord { at, head, body: &record[HEAD..] });
             rest = next;
         }
         records.into_iter().try_for_each(&mut each)?;
@@ -148,7 +148,7 @@ impl<'a> Rounds<'a> {
 
     /// The records of the next round, which is damaged, as its outline repeats them. After this, [`next`](Self::next) reads
     /// the round behind it. `None` if the outline is damaged too, or if an earlier version wrote the round.
-    pub(crate) fn outline(&mut self) -> Result<Option<Vec<Repeated>>, ReadFailure> {
+    pub(crate) fn outline(&mut self) -> Result<Option<Vec<RepeatedRecord>>, ReadFailure> {
         let ordinal = u64::from(self.ordinal + 1).to_le_bytes();
         let is_of_round = |head: &[u8; HEAD]| head[16..24] == ordinal;
         let found = self.window.find(self.at + HEAD as u64, &[Kind::Outline], is_of_round)?;
@@ -161,7 +161,7 @@ impl<'a> Rounds<'a> {
         for item in items {
             let is_whole = self.window.record(at)?.is_some();
             let len = item.record_len();
-            records.push(Repeated { at, item, is_whole });
+            records.push(RepeatedRecord { at, item, is_whole });
             at += len;
         }
         if at != outline_at {

@@ -34,7 +34,7 @@ pub(crate) fn header(seed: Seed, bytes: u64, at: u64) -> [u8; HEAD] {
 }
 
 /// What a file holds, by its headers.
-pub(crate) enum Use {
+pub(crate) enum FileUse {
     /// It was never used, or not from its beginning.
     None,
     /// Its creation was interrupted, so it holds nothing.
@@ -59,7 +59,7 @@ impl Segment {
     ///
     /// # Errors
     /// If a read fails for another reason than damage, or a newer version wrote it.
-    pub(crate) fn identify(file: &Arc<dyn SegmentFile>, name: &str) -> Result<Use, OpenError> {
+    pub(crate) fn identify(file: &Arc<dyn SegmentFile>, name: &str) -> Result<FileUse, OpenError> {
         let whole = is_whole(file.len());
         let (mut newest, mut unreadable) = (None::<Head>, false);
         for at in [0].into_iter().chain(whole.then(|| Self::copy_at(file.len()))) {
@@ -75,15 +75,15 @@ impl Segment {
         }
         let head = match newest {
             Some(head) => head,
-            None if unreadable => return Ok(Use::Unknown),
-            None if whole => return Ok(Use::None),
-            None => return Ok(Use::Unfinished),
+            None if unreadable => return Ok(FileUse::Unknown),
+            None if whole => return Ok(FileUse::None),
+            None => return Ok(FileUse::Unfinished),
         };
         if head.count > FORMAT {
             return Err(OpenError::Newer { file: name.to_owned(), found: head.count, known: FORMAT });
         }
         let bytes = (head.first >> 32) * BLOCK as u64;
-        Ok(Use::Segment(Self {
+        Ok(FileUse::Segment(Self {
             format: head.count,
             // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its end.
             cut_from: (bytes > file.len()).then_some(bytes),

@@ -11,7 +11,7 @@ use crate::disk::{Disk, SegmentFile};
 use crate::system::is_full;
 
 /// The most files that are kept for later. Others are removed.
-const KEPT_MAX: usize = 2;
+const SPARES_MAX: usize = 2;
 
 struct SparesState {
     files: Vec<Arc<dyn SegmentFile>>,
@@ -28,7 +28,7 @@ impl SparesState {
     /// Keeps a file for later, and has the thread remove one if there are too many.
     fn keep(&mut self, file: Arc<dyn SegmentFile>) {
         self.files.push(file);
-        if self.files.len() > KEPT_MAX {
+        if self.files.len() > SPARES_MAX {
             // The larger ones serve longer.
             let smallest = (0..self.files.len()).min_by_key(|at| self.files[*at].len()).unwrap_or(0);
             self.unwanted.push(self.files.swap_remove(smallest).id());

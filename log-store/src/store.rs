@@ -108,14 +108,14 @@ pub(crate) struct ReadOnly {
 }
 
 /// Keeps the store open. When the last one is dropped, the writer carries out what waits, and ends.
-pub(crate) struct Handle<C: RaftTypeConfig> {
+pub(crate) struct OpenStore<C: RaftTypeConfig> {
     pub(crate) shared: Arc<SharedLogs<C>>,
     thread: Option<JoinHandle<()>>,
     pub(crate) read_only: Option<ReadOnly>,
     has_evidence: bool,
 }
 
-impl<C: RaftTypeConfig> Drop for Handle<C> {
+impl<C: RaftTypeConfig> Drop for OpenStore<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
         let thread = self.thread.take();
@@ -129,7 +129,7 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
 
 /// The logs of all groups of a node, in one directory. See the [crate's page](crate).
 pub struct LogStore<C: RaftTypeConfig> {
-    handle: Arc<Handle<C>>,
+    handle: Arc<OpenStore<C>>,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
@@ -174,7 +174,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
         );
         let has_evidence = journal.evidence.reach().is_some();
         let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
-        Ok(Self { handle: Arc::new(Handle { shared, thread: None, read_only, has_evidence }) })
+        Ok(Self { handle: Arc::new(OpenStore { shared, thread: None, read_only, has_evidence }) })
     }
 
     /// Removes the evidence of the log's end from `dir`, which must not be open. The directory is then as release 0.2.0 writes
@@ -201,7 +201,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
         let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
         let thread = std::thread::Builder::new().name("log-writer".to_owned()).spawn(move || writer.run());
         let thread = Some(thread.map_err(starting)?);
-        Ok(Self { handle: Arc::new(Handle { shared, thread, read_only: None, has_evidence }) })
+        Ok(Self { handle: Arc::new(OpenStore { shared, thread, read_only: None, has_evidence }) })
     }
 
     /// The log of a group. A group that was never written to is empty. Only one [`RaftLogStorage`] of a group may write.

@@ -66,7 +66,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             return refused(format!("this is node {me} itself: give the address of another member"));
         }
         if request.question == GroupQuestion::Destroyed {
-            // Without an id it says nothing. The node that tells need not repeat that.
+            // A message without an id is ignored. It is answered with `Done`, so that the sender does not repeat it.
             let Some(group_id) = request.group_id else {
                 return GroupReply::Done { group_id: ClusterId::default() };
             };
@@ -108,7 +108,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             Some(None) => GroupReply::Destroyed,
             None if groups.founding.contains(&group) => GroupReply::Creating,
             None if failed && is_inquiry(request) => GroupReply::Failed,
-            None if failed || replicas.changes.include(group) => {
+            None if failed || replicas.changes.is_under_way(group) => {
                 not_now(format!("the replica of node {me} does not run"))
             }
             None => {

@@ -83,7 +83,7 @@ impl Changes {
     }
 
     /// Whether a change of this group is under way.
-    pub(crate) fn include(&self, group: u64) -> bool {
+    pub(crate) fn is_under_way(&self, group: u64) -> bool {
         self.state().groups.contains(&group)
     }
 

@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig> Founder<C> {
                 GroupReply::Creating if id < replicas.parts.node_id || env.now() >= end => {
                     return exists("is creating it");
                 }
-                // It gives way, unless it has asked this node before this one began.
+                // The other node has the higher id and will give up, unless it asked this node before this call began.
                 GroupReply::Creating => env.sleep(PAUSE).await,
                 _ => return Ok(()),
             }

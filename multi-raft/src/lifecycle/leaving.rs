@@ -106,7 +106,7 @@ async fn ask_leader<C: RaftTypeConfig>(
         let reason = match reply {
             GroupReply::Done { .. } => return Ok(()),
             GroupReply::Ended { group_id } if running.group_id() == Some(group_id) => return Ok(()),
-            // It has nothing to lose.
+            // A replica that was never admitted has no data that a group needs.
             GroupReply::Ended { .. } if question == GroupQuestion::Leave && running.was_never_admitted() => {
                 return Ok(());
             }

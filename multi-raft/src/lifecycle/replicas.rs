@@ -96,7 +96,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is being removed.
     pub(crate) async fn wait_until_restored(&self, group: u64) -> Result<(), GroupError> {
         let is_undecided = || {
-            let is_changed = self.changes.include(group);
+            let is_changed = self.changes.is_under_way(group);
             let groups = self.lock();
             groups.restoring.contains_key(&group) || (is_changed && groups.failed.contains_key(&group))
         };

@@ -72,7 +72,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
         let settled = async { self.settle_by_log().await.map_err(|error| error.to_string()) };
         match select(pin!(joined), pin!(settled)).await.factor_first().0 {
             Ok(()) => {
-                // The log comes from the leader, and the membership with it. An error is the replica's end.
+                // The membership arrives with the leader's log. An error means that the replica has stopped.
                 let mut metrics = self.requester.raft.metrics();
                 let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
                 Standing::Member
@@ -96,7 +96,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 let others = nodes.filter(|(id, _)| **id != metrics.id);
                 others.map(|(id, member)| (*id, member.node.clone())).collect::<Vec<_>>()
             }) else {
-                // The replica has stopped. Who stops it aborts this task.
+                // The replica has stopped, and `Replicas::stop` aborts this task.
                 return std::future::pending().await;
             };
             if let Some(named) = named() {

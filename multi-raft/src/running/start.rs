@@ -74,7 +74,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
         identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
         begin_with((parts.version)(), &raft).await.map_err(failed)?;
     } else if !joins && !raft.is_initialized() {
-        // If it has stopped already, all the better.
+        // An error means that it has stopped already.
         let _ = raft.shutdown().await;
         return Err(failed(LOG_IS_GONE.to_owned()));
     }

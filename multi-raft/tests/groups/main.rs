@@ -53,52 +53,59 @@ fn address(id: u64) -> BasicNode {
 }
 
 /// Stores that take a second to remove the data of the group 7. The log of the group 99 is on a disk of its own, which writes
-/// only when it is told to. Only node 1 has that disk: see the last field.
-struct Slow(Arc<MemGroups<Types>>, MemDisk<Types>, bool);
+/// only when it is told to.
+struct SlowStore {
+    groups: Arc<MemGroups<Types>>,
+    /// The disk of the group 99. Only node 1 has it.
+    own_disk: Option<MemDisk<Types>>,
+}
 
 #[async_trait::async_trait]
-impl GroupStore<Types> for Slow {
+impl GroupStore<Types> for SlowStore {
     fn records(&self) -> Result<BTreeMap<u64, GroupRecord<BasicNode>>, StorageError> {
-        self.0.records()
+        self.groups.records()
     }
 
     async fn record(&self, group: u64, record: Option<GroupRecord<BasicNode>>) -> Result<(), StorageError> {
-        self.0.record(group, record).await
+        self.groups.record(group, record).await
     }
 
     fn draw(&self) -> Result<u128, StorageError> {
-        self.0.draw()
+        self.groups.draw()
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<Types>> {
-        if group == 99 && self.2 { self.1.open() } else { self.0.log(group) }
+        match &self.own_disk {
+            Some(disk) if group == 99 => disk.open(),
+            _ => self.groups.log(group),
+        }
     }
 
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<Types>> {
-        self.0.snapshots(group)
+        self.groups.snapshots(group)
     }
 
     async fn clear(&self, group: u64) -> Result<(), StorageError> {
         if group == 7 {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        self.0.clear(group).await
+        self.groups.clear(group).await
     }
 
     fn old_logs(&self) -> BTreeMap<u64, u64> {
-        self.0.old_logs()
+        self.groups.old_logs()
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
-        self.0.logged_groups()
+        self.groups.logged_groups()
     }
 
     fn is_set_back(&self) -> bool {
-        self.0.is_set_back()
+        self.groups.is_set_back()
     }
 
     fn unfinished_write(&self) -> Option<u64> {
-        (self.2 && self.1.unflushed() > 0).then_some(1)
+        self.own_disk.as_ref().is_some_and(|disk| disk.unflushed() > 0).then_some(1)
     }
 }
 
@@ -187,7 +194,7 @@ impl Cluster {
         let mut parts = MultiParts::new(
             id,
             address(id),
-            Arc::new(Slow(disk, self.own_disk.clone(), id == 1)),
+            Arc::new(SlowStore { groups: disk, own_disk: (id == 1).then(|| self.own_disk.clone()) }),
             network,
             mailboxes,
             Box::new(move |group, _| {
