@@ -155,7 +155,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             GroupQuestion::Destroy => {
                 let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
                 let work = async move { destroy_led(&owned, &running).await };
-                replicas.change(group, replica, work).await.map_or_else(not_now, |()| done)
+                replicas.change(group, replica, Box::pin(work)).await.map_or_else(not_now, |()| done)
             }
             other => refused(format!("this release does not know the request {other:?}")),
         }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::join_all;
 use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, RaftTypeConfig, ReplicaOf};
 use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
 
@@ -18,6 +20,10 @@ pub(crate) const ENDED_WITHOUT_ID: &str =
 
 /// A node to ask: its id, if that is known, and its address.
 pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as RaftTypeConfig>::Node);
+
+/// A request, and the node for which it is meant.
+pub(crate) type AddressedRequest<C> =
+    (Addressee<C>, GroupRequest<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>);
 
 /// The question whether a node has a group with this number, and which one. It comes from no replica.
 pub(crate) fn inquiry<NID: NodeId, N: Node>(
@@ -104,6 +110,28 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("a member did not answer".to_owned()),
         }
+    }
+
+    /// Sends each request to its node, all at the same time. Returns the answers in the same order: `None` where there is none.
+    pub(crate) async fn ask_all(
+        self,
+        requests: Vec<AddressedRequest<C>>,
+        within: Duration,
+    ) -> Vec<Option<GroupReply<C::Node>>> {
+        let ask = |(to, request)| async move { self.ask(&to, request, within).await.ok() }.boxed();
+        let asked: Vec<_> = requests.into_iter().map(ask).collect();
+        join_all(asked).await
+    }
+
+    /// Asks all `nodes` at the same time whether they have a group with this number.
+    pub(crate) async fn inquire_all(
+        self,
+        nodes: Vec<Addressee<C>>,
+        group: u64,
+    ) -> Vec<Option<GroupReply<C::Node>>> {
+        let request = inquiry(group, self.parts.node_id, &self.parts.cluster_name);
+        let requests = nodes.into_iter().map(|node| (node, request.clone())).collect();
+        self.ask_all(requests, ANSWER_WITHIN).await
     }
 
     /// Asks one node whether it has a group with this number. `None` if it does not answer.

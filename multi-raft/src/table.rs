@@ -15,7 +15,7 @@ use crate::running::status::{GroupReplica, GroupStatus};
 pub(crate) struct GroupTable<C: RaftTypeConfig> {
     pub(crate) running: LiteMap<u64, Arc<Running<C>>>,
     /// The replicas that could not be started or removed, each with the cause.
-    pub(crate) failed: BTreeMap<u64, String>,
+    pub(crate) failed: LiteMap<u64, String>,
     /// The records of the failed replicas that wait for the snapshot of another member.
     pub(crate) restoring: BTreeMap<u64, GroupRecord<C::Node>>,
     /// The records of groups that were destroyed.
@@ -23,7 +23,7 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
     /// The records that the start has found of replicas whose data must go. It may not be gone yet.
     pub(crate) leftovers: BTreeMap<u64, GroupRecord<C::Node>>,
     /// The ids of the groups of which this node was a member, and is none now.
-    pub(crate) former: BTreeMap<u64, ClusterId>,
+    pub(crate) former: LiteMap<u64, ClusterId>,
     /// The groups that this node is about to create.
     pub(crate) founding: BTreeSet<u64>,
     /// Replicas that have left lately.
@@ -36,11 +36,11 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
         Self {
             running: LiteMap::new(),
-            failed: BTreeMap::new(),
+            failed: LiteMap::new(),
             restoring: BTreeMap::new(),
             destroyed: BTreeMap::new(),
             leftovers: BTreeMap::new(),
-            former: BTreeMap::new(),
+            former: LiteMap::new(),
             founding: BTreeSet::new(),
             left: Vec::new(),
             starts_and_stops: 0,

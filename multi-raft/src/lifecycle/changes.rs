@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -92,7 +93,7 @@ impl Changes {
         self.wait_until(|state| state.groups.is_empty() && state.rounds == 0).await;
     }
 
-    async fn wait_until(&self, reached: impl Fn(&ChangesState) -> bool) {
+    async fn wait_until(&self, reached: fn(&ChangesState) -> bool) {
         loop {
             // Register before the check, so that no change is missed.
             let changed = self.0.changed.notified();
@@ -103,11 +104,23 @@ impl Changes {
         }
     }
 
+    fn stopped(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_until(|state| state.stopped))
+    }
+
     /// Carries out `work`, but drops it as soon as the changes are stopped.
-    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, GroupError> {
+    pub(crate) fn until_stopped<'a, T: Send + 'a>(
+        &'a self,
+        work: impl Future<Output = T> + Send + 'a,
+    ) -> impl Future<Output = Result<T, GroupError>> + Send + 'a {
+        self.boxed_until_stopped(Box::pin(work))
+    }
+
+    /// Takes a box, so that it is not compiled again for each kind of work.
+    async fn boxed_until_stopped<T>(&self, work: BoxFuture<'_, T>) -> Result<T, GroupError> {
         tokio::select! {
             biased;
-            () = self.wait_until(|state| state.stopped) => Err(GroupError::Stopped),
+            () = self.stopped() => Err(GroupError::Stopped),
             done = work => Ok(done),
         }
     }

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::join_all;
 use openraft_adapters::{GroupReply, RaftTypeConfig};
 use openraft_core::Raft;
 
@@ -13,7 +11,7 @@ use crate::error::GroupError;
 use crate::lifecycle::founding::Founder;
 use crate::lifecycle::joining::{JoinAs, join};
 use crate::lifecycle::replicas::Replicas;
-use crate::peers::{ANSWER_WITHIN, Addressee, has_replica};
+use crate::peers::{Addressee, has_replica};
 use crate::placement::preferred_leader;
 
 /// The pause before all nodes are asked again.
@@ -58,9 +56,7 @@ async fn exists<C: RaftTypeConfig>(
     group: u64,
     nodes: &[Addressee<C>],
 ) -> Result<Option<bool>, GroupError> {
-    let asked: Vec<_> =
-        nodes.iter().map(|node| replicas.peers().inquire(node, group, ANSWER_WITHIN).boxed()).collect();
-    let answers = join_all(asked).await;
+    let answers = replicas.peers().inquire_all(nodes.to_vec(), group).await;
     // Another node may have destroyed a twin.
     if answers.iter().flatten().any(has_replica) {
         return Ok(Some(true));

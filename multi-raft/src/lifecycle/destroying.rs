@@ -75,5 +75,5 @@ pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
         let stage = GroupStage::Destroyed { untold: Vec::new() };
         owned.clear(group, GroupRecord { store_id: StoreId(0), group_id: Some(ended), stage }).await
     };
-    replicas.carry_out(group, work).await
+    replicas.carry_out(group, Box::pin(work)).await
 }

@@ -61,7 +61,7 @@ where
         }
         Ok(kept)
     };
-    replicas.carry_out(group, work).await
+    replicas.carry_out(group, Box::pin(work)).await
 }
 
 /// Removes the data of a replica that does not run. Returns the record that it had, if the store has not lost it.

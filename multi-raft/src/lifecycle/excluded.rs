@@ -53,7 +53,7 @@ async fn remove_excluded<C: RaftTypeConfig>(
     let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(running));
     let running = running.clone();
     let work = async move { owned.remove_unless_admitted(&running, stage, admitted).await.map(drop) };
-    match replicas.change(group, replica, work).await {
+    match replicas.change(group, replica, Box::pin(work)).await {
         Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
         Err(error) => {
             tracing::warn!(group, %error, "a replica that is not a member could not be removed")

@@ -3,17 +3,17 @@
 //! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the group or has lost its
 //! disk. It proves nothing, because members that do not answer are passed over. What protects the first group from a twin is its id.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, TryStreamExt};
+use futures::FutureExt;
+use litemap::LiteMap;
 use openraft_adapters::{GroupReply, GroupStage, RaftTypeConfig};
 use openraft_core::Raft;
 use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::Mutex;
 
+use crate::concurrent::all_pass;
 use crate::error::GroupError;
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::has_replica;
@@ -31,7 +31,7 @@ pub(crate) struct Founder<C: RaftTypeConfig> {
     /// When the groups of this node were started.
     started: Timestamp,
     /// The nodes that have lately not said whether they have a new group, and until when they count as silent.
-    silent: Mutex<BTreeMap<C::NodeId, Timestamp>>,
+    silent: Mutex<LiteMap<C::NodeId, Timestamp>>,
 }
 
 impl<C: RaftTypeConfig> Founder<C> {
@@ -51,7 +51,7 @@ impl<C: RaftTypeConfig> Founder<C> {
             return Ok(running.raft.clone());
         }
         let (founder, owned) = (self.clone(), replicas.clone());
-        replicas.carry_out(group, async move { founder.found(&owned, group).await }).await
+        replicas.carry_out(group, Box::pin(async move { founder.found(&owned, group).await })).await
     }
 
     /// Creates the group with this node as its only member, and waits until it leads. Call this in a change of the group.
@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> Founder<C> {
             return Err(GroupError::Exists { group, reason: "this node has left it".to_owned() });
         }
         let asked = others.into_iter().map(|(id, node)| self.check_with(replicas, group, id, node).boxed());
-        asked.collect::<FuturesUnordered<_>>().try_collect().await
+        all_pass(asked.collect()).await
     }
 
     /// Fails if the node `id` has a group with this number. If it is creating one too, the node with the lower id goes on.

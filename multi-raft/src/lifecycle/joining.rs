@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
-use futures::future::join_all;
 use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
 use openraft_core::Raft;
 
 use crate::error::GroupError;
 use crate::lifecycle::excluded::{check_member, forget_if_never_admitted};
 use crate::lifecycle::replicas::Replicas;
-use crate::peers::ANSWER_WITHIN;
 use crate::running::arrival::Standing;
 
 /// What a replica becomes in its group.
@@ -54,7 +51,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
             let owned = replicas.clone();
             let stage = GroupStage::Joined { members, promote: join_as == JoinAs::Voter };
             let work = async move { owned.create(group, None, stage).await };
-            replicas.carry_out(group, work).await?
+            replicas.carry_out(group, Box::pin(work)).await?
         }
     };
     let mut standing = running.arriving().standing.clone();
@@ -82,10 +79,9 @@ async fn check_that_twin_ended<C: RaftTypeConfig>(
         return Err(GroupError::Destroyed { group });
     };
     let members: Vec<_> = members.iter().map(|node| (None, node.clone())).collect();
-    let asked: Vec<_> =
-        members.iter().map(|member| replicas.peers().inquire(member, group, ANSWER_WITHIN).boxed()).collect();
+    let answers = replicas.peers().inquire_all(members, group).await;
     let is_other = |answer: &_| matches!(answer, Some(GroupReply::Done { group_id }) if *group_id != ended);
-    if !join_all(asked).await.iter().any(is_other) {
+    if !answers.iter().any(is_other) {
         return Err(GroupError::Destroyed { group });
     }
     if untold.is_empty() {

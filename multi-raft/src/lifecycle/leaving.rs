@@ -40,7 +40,7 @@ pub(crate) async fn leave<C: RaftTypeConfig>(
             }
         }
     };
-    replicas.change(group, replica, work).await
+    replicas.change(group, replica, Box::pin(work)).await
 }
 
 /// See [`MultiRaft::destroy`](crate::MultiRaft::destroy).
@@ -58,7 +58,7 @@ pub(crate) async fn destroy<C: RaftTypeConfig>(
         // Another node led.
         owned.remove(&running, GroupStage::Destroyed { untold: Vec::new() }).await
     };
-    replicas.change(group, replica, work).await
+    replicas.change(group, replica, Box::pin(work)).await
 }
 
 fn running_replica<C: RaftTypeConfig>(

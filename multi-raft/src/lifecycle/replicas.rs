@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError};
 use openraft_core::{Raft, Sleepers, StartError};
 use openraft_engine::{ClusterId, StoreId};
@@ -109,9 +110,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other call changes the
     /// group meanwhile.
     pub(crate) async fn carry_out<T: Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         group: u64,
-        work: impl Future<Output = Result<T, GroupError>> + Send + 'static,
+        work: BoxFuture<'static, Result<T, GroupError>>,
     ) -> Result<T, GroupError> {
         self.may_change(group)?;
         let change = self.changes.begin(group)?;
@@ -131,7 +132,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self: &Arc<Self>,
         group: u64,
         replica: Weak<Running<C>>,
-        work: impl Future<Output = Result<T, GroupError>> + Send + 'static,
+        work: BoxFuture<'static, Result<T, GroupError>>,
     ) -> Result<T, GroupError> {
         let owned = self.clone();
         let work = async move {
@@ -141,7 +142,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
                 _ => Err(GroupError::NoReplica { group }),
             }
         };
-        self.carry_out(group, work).await
+        self.carry_out(group, Box::pin(work)).await
     }
 
     /// Starts a replica of a group that exists, and remembers it, or the reason why it did not start.
@@ -357,7 +358,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         for_each(groups, |group| async move {
             let owned = self.clone();
             // A failure stays in the list of groups. If the group is busy, the next round does this.
-            let _ = self.carry_out(group, async move { owned.clear_leftover(group).await }).await;
+            let _ = self.carry_out(group, Box::pin(async move { owned.clear_leftover(group).await })).await;
         })
         .await;
     }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures::FutureExt;
-use futures::future::join_all;
 use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
 use openraft_engine::Replica;
 
@@ -24,17 +22,16 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
             continue;
         }
         let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
-        let asked = untold.iter().filter(|node| !silent.contains(*node)).map(|node| {
-            let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::Destroyed);
-            async move { (node, replicas.peers().ask(&(None, node.clone()), request, ANSWER_WITHIN).await) }
-                .boxed()
-        });
-        let (asked, mut left): (Vec<_>, _) = (asked.collect(), untold.clone());
-        for (node, answer) in join_all(asked).await {
+        let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::Destroyed);
+        let asked: Vec<_> = untold.iter().filter(|node| !silent.contains(*node)).collect();
+        let requests = asked.iter().map(|node| ((None, C::Node::clone(node)), request.clone())).collect();
+        let answers = replicas.peers().ask_all(requests, ANSWER_WITHIN).await;
+        let mut left = untold.clone();
+        for (node, answer) in asked.into_iter().zip(answers) {
             match answer {
-                Ok(GroupReply::Done { .. }) => left.retain(|other| other != node),
-                Ok(_) => {}
-                Err(_) => drop(silent.insert(node.clone())),
+                Some(GroupReply::Done { .. }) => left.retain(|other| other != node),
+                Some(_) => {}
+                None => drop(silent.insert(node.clone())),
             }
         }
         left.retain(|node| !(silent.contains(node) && has_left(node)));

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
 use crate::lifecycle::replicas::Replicas;
@@ -23,7 +24,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(50);
 /// The groups with old logs, and what is done about them.
 pub(super) struct IdleLogs<C: RaftTypeConfig> {
     /// The last entry of each at the last check, and at how many checks before it was the same.
-    seen: BTreeMap<u64, (LogIdOf<C>, u64)>,
+    seen: LiteMap<u64, (LogIdOf<C>, u64)>,
     /// The idle ones that wait for their turn, with the bytes of their logs.
     waiting: BTreeMap<u64, u64>,
     building: Vec<Building<C>>,
@@ -38,7 +39,7 @@ struct Building<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> IdleLogs<C> {
     pub(super) fn new() -> Self {
-        Self { seen: BTreeMap::new(), waiting: BTreeMap::new(), building: Vec::new() }
+        Self { seen: LiteMap::new(), waiting: BTreeMap::new(), building: Vec::new() }
     }
 
     /// Called in each round of upkeep. It does not wait for the disk.

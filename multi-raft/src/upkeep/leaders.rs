@@ -1,10 +1,10 @@
 //! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups; without this, they
 //! would go on doing so.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{RaftTypeConfig, VoteOf};
 use openraft_core::Raft;
 use openraft_engine::Timestamp;
@@ -18,11 +18,11 @@ use crate::placement::preferred_leader;
 const STAYS: Duration = Duration::from_secs(300);
 
 /// Since when this node leads a group, and under which vote.
-pub(super) struct Leading<C: RaftTypeConfig>(BTreeMap<u64, (VoteOf<C>, Timestamp)>);
+pub(super) struct Leading<C: RaftTypeConfig>(LiteMap<u64, (VoteOf<C>, Timestamp)>);
 
 impl<C: RaftTypeConfig> Default for Leading<C> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(LiteMap::new())
     }
 }
 
@@ -31,7 +31,7 @@ impl<C: RaftTypeConfig> Leading<C> {
     pub(super) async fn spread(&mut self, replicas: &Replicas<C>) {
         let now = replicas.parts.env.now();
         let mut misplaced = find_misplaced(replicas);
-        let mut since = BTreeMap::new();
+        let mut since = LiteMap::new();
         misplaced.retain(|(group, raft, _)| {
             let vote = raft.metrics().borrow().vote;
             let known = self.0.get(group).filter(|(led, _)| *led == vote);

@@ -120,7 +120,7 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                     );
                     owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
                 };
-                drop(replicas.carry_out(group, work).await);
+                drop(replicas.carry_out(group, Box::pin(work)).await);
             }
             _ => {}
         }

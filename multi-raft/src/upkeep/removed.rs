@@ -32,7 +32,7 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
             drop(running);
             owned.run(group, record).await.map(drop)
         };
-        match replicas.change(group, replica, work).await {
+        match replicas.change(group, replica, Box::pin(work)).await {
             Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
             Err(error) => {
                 tracing::error!(group, %error, "the data of a removed replica could not be deleted")

@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
 use openraft_adapters::RaftTypeConfig;
 use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::Timestamp;
 
-use crate::concurrent::AT_ONCE;
+use crate::concurrent::{AT_ONCE, any_succeeds};
 use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::SurveyCache;
@@ -60,9 +59,10 @@ impl DiskWatch {
             "the disk does not finish a write: this node hands over the groups that it leads"
         );
         for some in led.chunks(AT_ONCE) {
-            let moved = join_all(some.iter().map(|running| hand_over(replicas, &running.raft).boxed())).await;
+            let attempts = some.iter().map(|running| hand_over(replicas, &running.raft).boxed()).collect();
+            let has_moved = any_succeeds(attempts).await;
             // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at least serve reads.
-            if !moved.contains(&true) || replicas.parts.store.unfinished_write() != write {
+            if !has_moved || replicas.parts.store.unfinished_write() != write {
                 break;
             }
         }

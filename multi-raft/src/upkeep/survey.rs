@@ -1,10 +1,10 @@
 //! `Survey`: which groups of this node need which upkeep. The node reads the metrics of all its groups only after one of them has
 //! changed. So idle groups cost no work each second.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::ClusterVersion;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use crate::running::status::failure;
 pub(super) struct Survey<C: RaftTypeConfig> {
     revision: u64,
     /// The nodes to watch.
-    pub(super) neighbours: BTreeMap<C::NodeId, Neighbour<C::Node>>,
+    pub(super) neighbours: LiteMap<C::NodeId, Neighbour<C::Node>>,
     /// The groups that this node leads, and their versions.
     pub(super) led: Vec<(u64, ClusterVersion)>,
     /// The replicas that were still asking to be admitted, or were refused.

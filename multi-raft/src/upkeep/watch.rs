@@ -2,12 +2,10 @@
 //! replicas would notice only after minutes that it has failed. Also watches the nodes that do not answer the leaders here: these
 //! sleep, and would notice only after minutes that their follower is back.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::join_all;
+use litemap::LiteMap;
 use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig, Tuning};
 use openraft_engine::{Replica, StoreId};
 
@@ -38,7 +36,7 @@ pub(super) fn spawn<C: RaftTypeConfig>(
 ) {
     let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
     replicas.parts.env.spawn("group-watch", async move {
-        let mut watched = Watched(BTreeMap::new());
+        let mut watched = Watched(LiteMap::new());
         while let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await {
             // The replicas of a store that was set back take no part in elections.
             if !replicas.parts.store.is_set_back()
@@ -51,7 +49,7 @@ pub(super) fn spawn<C: RaftTypeConfig>(
 }
 
 /// What is known of the watched nodes.
-struct Watched<C: RaftTypeConfig>(BTreeMap<C::NodeId, WatchedNode>);
+struct Watched<C: RaftTypeConfig>(LiteMap<C::NodeId, WatchedNode>);
 
 #[derive(Default)]
 struct WatchedNode {
@@ -69,22 +67,20 @@ impl<C: RaftTypeConfig> Watched<C> {
     async fn ask_all(&mut self, replicas: &Replicas<C>, surveys: &SurveyCache<C>) -> Vec<u64> {
         let survey = surveys.current(replicas);
         self.0.retain(|id, _| survey.neighbours.contains_key(id));
-        let asked = survey.neighbours.iter().map(|(id, neighbour)| {
+        let requests = survey.neighbours.iter().map(|(id, neighbour)| {
             let led = next_page(&neighbour.leads, &mut self.0.entry(*id).or_default().next_named).to_vec();
             let me = Replica { node_id: replicas.parts.node_id, store_id: StoreId(0) };
             let request = replicas.peers().question(OWN_GROUP, None, me, GroupQuestion::Alive { led });
-            async move {
-                let answer = replicas.parts.network.ask_node_about_group(*id, &neighbour.address, request);
-                (*id, neighbour, replicas.parts.env.timeout(ANSWER_WITHIN, answer).await)
-            }
-            .boxed()
+            ((Some(*id), neighbour.address.clone()), request)
         });
-        let asked: Vec<_> = asked.collect();
+        let requests = requests.collect();
+        let answers = replicas.peers().ask_all(requests, ANSWER_WITHIN).await;
         let (mut doubted, mut woken) = (Vec::new(), Vec::new());
-        for (id, Neighbour { leads: groups, absent, .. }, answer) in join_all(asked).await {
+        for ((&id, Neighbour { leads: groups, absent, .. }), answer) in survey.neighbours.iter().zip(answers)
+        {
             let known = self.0.entry(id).or_default();
             match answer {
-                Ok(Ok(GroupReply::Alive { process, not_led })) => {
+                Some(GroupReply::Alive { process, not_led }) => {
                     known.misses = 0;
                     woken.extend(next_page(absent, &mut known.next_woken));
                     if known.process.replace(process).is_some_and(|before| before != process) {
