@@ -7,28 +7,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::RaftTypeConfig;
+use openraft_engine::Backoff;
 
 use crate::concurrent::for_each;
 use crate::lifecycle::replicas::Replicas;
 use crate::running::address::tell_address;
 use crate::upkeep::round::UpkeepRound;
 
-/// The pause after each attempt is a second longer than the one before, up to this.
+/// The pause after each attempt doubles, from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take minutes to arrive.
 pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
     replicas.parts.env.spawn("group-restoring", async move {
-        let mut pause = Duration::ZERO;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while let Some(round) = UpkeepRound::next(&weak, &env).await {
             let replicas = &round.replicas;
             let groups: Vec<u64> = replicas.lock().restoring.keys().copied().collect();
             // After a shutdown there is no next round.
             let _ = replicas.changes.until_stopped(for_each(groups, |group| restore(replicas, group))).await;
             drop(round);
-            env.sleep(pause).await;
-            pause = (pause + Duration::from_secs(1)).min(PAUSE_MAX);
+            env.sleep(backoff.next_pause()).await;
         }
     });
 }
