@@ -25,6 +25,17 @@ pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as Raf
 pub(crate) type AddressedRequest<C> =
     (Addressee<C>, GroupRequest<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>);
 
+/// These addresses in ascending order, each once.
+pub(crate) fn distinct<N: Node>(nodes: impl Iterator<Item = N>) -> Vec<N> {
+    let mut sorted: Vec<N> = Vec::new();
+    for node in nodes {
+        if let Err(at) = sorted.binary_search(&node) {
+            sorted.insert(at, node);
+        }
+    }
+    sorted
+}
+
 /// The question whether a node has a group with this number, and which one. It comes from no replica.
 pub(crate) fn inquiry<NID: NodeId, N: Node>(
     group: u64,

@@ -1,6 +1,5 @@
 //! The end of a group: its leader destroys it, and the former members note this.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig, ReplicaOf};
@@ -8,6 +7,7 @@ use openraft_engine::{ClusterId, StoreId};
 
 use crate::error::GroupError;
 use crate::lifecycle::replicas::Replicas;
+use crate::peers::distinct;
 use crate::running::replica::Running;
 
 /// Ends a group that this node leads.
@@ -26,10 +26,10 @@ pub(crate) async fn destroy_led<C: RaftTypeConfig>(
     };
     replicas.stop(running).await;
     // Somebody may have joined meanwhile.
-    let untold: BTreeSet<C::Node> =
-        removed.into_iter().chain(running.other_members().into_iter().map(|(_, node)| node)).collect();
+    let untold =
+        distinct(removed.into_iter().chain(running.other_members().into_iter().map(|(_, node)| node)));
     tracing::info!(group, "the group was destroyed");
-    let stage = GroupStage::Destroyed { untold: untold.into_iter().collect() };
+    let stage = GroupStage::Destroyed { untold };
     replicas.clear(group, GroupRecord { stage, ..running.identity.record() }).await
 }
 

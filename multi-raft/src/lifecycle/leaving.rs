@@ -1,6 +1,5 @@
 //! Gives up a replica with the consent of its group: gets the leader to remove the replica, or to destroy the group.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,7 +79,7 @@ async fn ask_leader<C: RaftTypeConfig>(
     let end = env.now() + replicas.parts.call_timeout();
     let (mut named, mut turns) = (None, 0..);
     // Those that have no replica of the group.
-    let mut without = BTreeSet::new();
+    let mut without: Vec<C::Node> = Vec::new();
     loop {
         // The members may change meanwhile.
         let (mut members, mut asked_now) = (running.others(), None);
@@ -124,7 +123,7 @@ async fn ask_leader<C: RaftTypeConfig>(
             GroupReply::Joining => STILL_JOINING.to_owned(),
             GroupReply::Creating => STILL_CREATING.to_owned(),
             GroupReply::NoReplica { reason } => {
-                without.extend(asked_now);
+                without.extend(asked_now.filter(|node| !without.contains(node)));
                 if running.was_never_admitted() && members.iter().all(|(_, node)| without.contains(node)) {
                     return Err(GroupError::NoReplica { group });
                 }

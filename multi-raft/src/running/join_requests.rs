@@ -4,7 +4,6 @@
 //! it. So it first asks for the id of the group, records it, and names it in every request, also after a restart. Only members of
 //! release 0.2.0 do not say the id: requests that have begun with one of those name none.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -20,7 +19,9 @@ use parking_lot::Mutex;
 
 use crate::error::GroupError;
 use crate::parts::{MultiNetwork, MultiParts};
-use crate::peers::{ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, has_replica, inquiry};
+use crate::peers::{
+    ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, distinct, has_replica, inquiry,
+};
 use crate::running::identity::GroupIdentity;
 
 /// Asks members to admit this node to a group.
@@ -156,13 +157,14 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         request: &GroupRequest<C::NodeId, C::Node>,
         ruled_out: impl Fn(ClusterId) -> bool,
     ) -> bool {
-        let mut nodes: BTreeSet<C::Node> = self.members.iter().cloned().collect();
+        let mut nodes = self.members.clone();
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
             nodes.extend(others.map(|(_, member)| member.node.clone()));
         }
+        let nodes = distinct(nodes.into_iter());
         let asked: Vec<_> = nodes.iter().map(|node| self.inquire(node, request).boxed()).collect();
         join_all(asked).await.into_iter().any(|answer| match answer {
             Some(GroupReply::Done { group_id }) => !ruled_out(group_id),

@@ -1,7 +1,5 @@
 //! Tells the former members of groups that this node has destroyed, until each has noted it.
 
-use std::collections::BTreeSet;
-
 use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
 use openraft_engine::Replica;
 
@@ -15,7 +13,7 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
         replicas.lock().destroyed.iter().map(|(group, record)| (*group, record.clone())).collect();
     let cluster = (replicas.parts.members)().unwrap_or_default();
     let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
-    let mut silent = BTreeSet::new();
+    let mut silent: Vec<C::Node> = Vec::new();
     for (group, record) in destroyed {
         let GroupStage::Destroyed { untold } = &record.stage else { continue };
         if untold.is_empty() {
@@ -31,7 +29,7 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
             match answer {
                 Some(GroupReply::Done { .. }) => left.retain(|other| other != node),
                 Some(_) => {}
-                None => drop(silent.insert(node.clone())),
+                None => silent.push(node.clone()),
             }
         }
         left.retain(|node| !(silent.contains(node) && has_left(node)));

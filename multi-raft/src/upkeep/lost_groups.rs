@@ -93,8 +93,9 @@ async fn repeat_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
 
 /// Removes the replicas that wait for a snapshot in vain, because they are no members any more.
 async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
-    let mut restoring = replicas.lock().restoring.clone();
-    restoring.retain(|_, record| record.group_id.is_some());
+    let mut restoring: Vec<_> =
+        replicas.lock().restoring.iter().map(|(group, record)| (*group, record.clone())).collect();
+    restoring.retain(|(_, record)| record.group_id.is_some());
     for_each(restoring, |(group, record)| async move {
         let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
         let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::StillMember);
