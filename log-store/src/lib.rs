@@ -1,6 +1,6 @@
 //! The logs of all Raft groups of a node, in one stream of recycled segments.
 //!
-//! All writes that wait, of all groups, are written and synced together. `docs/log-store.md` describes the files, what a
+//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md` describes the files, what a
 //! start does, and what happens when a disk fails.
 //!
 //! # Layout

@@ -1,4 +1,4 @@
-//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in `docs/protocol.md` is
+//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in `docs/internals/protocol.md` is
 //! planted.
 
 use std::collections::BTreeSet;
@@ -28,7 +28,8 @@ fn every_planted_change_still_applies() {
 
 #[test]
 fn every_known_bug_of_others_is_planted() {
-    let page = std::fs::read_to_string(root().join("docs/protocol.md")).expect("docs/protocol.md");
+    let page = std::fs::read_to_string(root().join("docs/internals/protocol.md"))
+        .expect("docs/internals/protocol.md");
     let (_, table) = page.split_once("\n## Known bugs of others\n").expect("the table");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" |"));
     let known: BTreeSet<&str> = rows.map(|(bug, _)| bug).filter(|bug| *bug != "bug").collect();

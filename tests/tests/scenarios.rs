@@ -1,4 +1,4 @@
-//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`), and `docs/protocol.md` names them
+//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`), and `docs/internals/protocol.md` names them
 //! all, with the tests beside them.
 
 use std::collections::BTreeSet;
@@ -50,7 +50,8 @@ fn functions(directory: &Path, names: &mut BTreeSet<String>) {
 #[test]
 fn every_clause_names_scenarios_and_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = std::fs::read_to_string(root.join("docs/protocol.md")).expect("docs/protocol.md");
+    let page =
+        std::fs::read_to_string(root.join("docs/internals/protocol.md")).expect("docs/internals/protocol.md");
     let scenarios: BTreeSet<String> = files()
         .iter()
         .map(|file| file.file_name().unwrap_or_default().to_string_lossy().into_owned())
@@ -83,7 +84,7 @@ fn every_clause_names_scenarios_and_tests_that_exist() {
     }
     assert!(!named.is_empty(), "no table was found");
     wrong.extend(scenarios.difference(&named).map(|scenario| format!("no clause names {scenario}")));
-    assert!(wrong.is_empty(), "docs/protocol.md:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "docs/internals/protocol.md:\n{}", wrong.join("\n"));
 }
 
 const ALONE: &str = "A node alone\n\nIt elects itself.\n\n> cluster 1\n> elect 1\n> log\n";

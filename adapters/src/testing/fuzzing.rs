@@ -1,7 +1,7 @@
 //! Decoders as plain functions on bytes, for property tests and fuzzing. Not for applications.
 //!
 //! Each package that reads bytes from disks or other nodes lists its decoders in a module with this name.
-//! `openraft-hostile` tests them all and defines what they must guarantee. `docs/hostile-input.md` has the table.
+//! `openraft-hostile` tests them all and defines what they must guarantee. `docs/internals/hostile-input.md` has the table.
 
 use bytes::Bytes;
 use openraft_engine::{BasicNode, ClusterVersion, LogId, Membership, RaftEntry, StoreId};

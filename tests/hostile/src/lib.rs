@@ -39,14 +39,14 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 const CASES: u32 = 10_000;
 
 /// Where all decoders are listed.
-const PAGE: &str = "docs/hostile-input.md";
+const PAGE: &str = "docs/internals/hostile-input.md";
 
 /// Checks each decoder with its seeds, and with mutations of them. The inputs are the same every time. `PROPTEST_CASES`
 /// sets their number.
 ///
 /// # Panics
 /// If a decoder breaks a rule; the message has its name and the shortest failing input that was found. Also if it has
-/// no fuzz target, or is not listed in `docs/hostile-input.md`.
+/// no fuzz target, or is not listed in `docs/internals/hostile-input.md`.
 pub fn feed_all(decoders: &[Decoder]) {
     assert!(!decoders.is_empty(), "no decoder is listed");
     for decoder in decoders {

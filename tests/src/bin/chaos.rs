@@ -1,4 +1,4 @@
-//! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw. `docs/chaos.md` says more.
+//! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw. `docs/internals/chaos.md` says more.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -9,7 +9,7 @@
 //!   acknowledged write, and their causes.
 //! - [`program`]: where `raft-kv` comes from. [`run`]: a whole run, and its report.
 //!
-//! `bin/chaos` runs it; `docs/chaos.md` says how to read what it prints.
+//! `bin/chaos` runs it; `docs/internals/chaos.md` says how to read what it prints.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -24,7 +24,7 @@ pub struct Defect {
     pub name: String,
     /// Why it is bad.
     pub why: String,
-    /// The row of the table "Known bugs of others" in `docs/protocol.md` which it plants.
+    /// The row of the table "Known bugs of others" in `docs/internals/protocol.md` which it plants.
     pub bug: Option<String>,
     /// What is changed, in order.
     #[serde(rename = "edit")]

@@ -17,7 +17,7 @@ const NOTHING: &str = "(nothing planted)";
 pub const KEPT: &str = "tests/planted/results.json";
 
 /// The page, from the root of the workspace.
-pub const PAGE: &str = "docs/planted-defects.md";
+pub const PAGE: &str = "docs/internals/planted-defects.md";
 
 /// What is known of each defect.
 #[derive(Debug, Default, PartialEq)]

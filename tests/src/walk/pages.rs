@@ -29,12 +29,12 @@ pub const NOT_WALKED: [(&str, &str); 3] = [
 
 /// Pages for contributors, each with the reason why its commands are not run here.
 pub const FOR_CONTRIBUTORS: [(&str, &str); 7] = [
-    ("docs/mutants.md", "its command needs cargo-mutants, and hours of a machine's time"),
-    ("docs/chaos.md", "its command needs root and ten minutes; .ci/run has a shorter one"),
+    ("docs/internals/mutants.md", "its command needs cargo-mutants, and hours of a machine's time"),
+    ("docs/internals/chaos.md", "its command needs root and ten minutes; .ci/run has a shorter one"),
     ("docs/upgrading.md", "its commands need a cluster of an earlier release; .ci/run upgrades one"),
-    ("docs/hostile-input.md", "its commands need cargo-fuzz, and hours of a machine's time"),
+    ("docs/internals/hostile-input.md", "its commands need cargo-fuzz, and hours of a machine's time"),
     ("docs/performance.md", "its commands measure, for minutes, on a machine that does nothing else"),
-    ("docs/log-store.md", "its command fills 10 GiB of a disk"),
+    ("docs/internals/log-store.md", "its command fills 10 GiB of a disk"),
     ("benches/peers/README.md", "its command measures, and builds a workspace of its own"),
 ];
 

@@ -1,5 +1,5 @@
 //! Whole clusters of real cores on virtual time. Everything random is drawn from one seed, so that the same seed gives
-//! the same trace, byte for byte. `docs/simulation.md` says what is simulated and what is checked; [`testkit`] is the
+//! the same trace, byte for byte. `docs/internals/simulation.md` says what is simulated and what is checked; [`testkit`] is the
 //! interface for an application's own state machine.
 //!
 //! The parts of a run:
