@@ -1,7 +1,7 @@
 //! The logs of all Raft groups of a node, in one stream of recycled segments.
 //!
-//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md` describes the files, what a
-//! start does, and what happens when a disk fails.
+//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md` describes the files and what
+//! a start does, and `docs/storage-sled.md` what happens when a disk fails.
 //!
 //! # Layout
 //!

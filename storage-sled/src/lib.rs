@@ -19,7 +19,7 @@
 //! - `legacy`: the formats of earlier releases, both ways.
 //! - `testing`: code that only tests use.
 //!
-//! `docs/storage-sled.md` describes sled's system calls, and explains the sizes.
+//! `docs/internals/storage-sled.md` describes sled's system calls, and explains the sizes.
 
 // Simulations use another store, so this crate may do real I/O: it has its own thread, uses the system's random
 // numbers, and reads on tokio's blocking threads.

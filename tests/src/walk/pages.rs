@@ -21,9 +21,10 @@ pub const WALKED: [&str; 9] = [
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 3] = [
+pub const NOT_WALKED: [(&str, &str); 4] = [
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
-    ("docs/storage-sled.md", "its block is a recorded trace of system calls"),
+    ("docs/storage-sled.md", "its blocks show a change of modes, and the content of a file"),
+    ("docs/internals/storage-sled.md", "its block is a recorded trace of system calls"),
     ("engine/docs/example.md", "its block is compiled and run as the engine's documentation"),
 ];
 
