@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Engine;
-use super::state::{CatchUpRound, Follower, Leader, Leaving, Readers, Role};
+use super::state::{Follower, Leader, Leaving, Readers, Role};
+use super::timing::CatchUpRound;
 use super::watchdog::StepDown;
 use crate::{
     ChangePrecondition, ChangeRefused, ClusterVersion, Command, InvalidChange, LogId, LogIdOptionExt, Member,

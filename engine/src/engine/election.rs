@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::state::{Candidate, PreCandidate, Role, WaitingKind};
 use super::{Engine, NUMBER_MAX, is_believable};
 use crate::quorum::{self, VoteResult};
-use crate::{Command, LogId, Node, NodeId, Replica, Timestamp, Vote, VoteReply, VoteRequest};
+use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Replica, Timestamp, Vote, VoteReply, VoteRequest};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when this node has heard from no leader for an election timeout. Asks the other voters if it would win a
@@ -261,6 +261,24 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             // This node tries again at its election deadline.
             VoteResult::Lost | VoteResult::Pending => {}
         }
+    }
+
+    /// Replaces this node's vote by a greater one, and orders its write. The caller sets the role.
+    pub(super) fn save_vote(&mut self, vote: Vote<NID>) {
+        assert!(
+            vote > self.state.vote,
+            "a new vote must be greater than the one before: {vote} after {}",
+            self.state.vote
+        );
+        self.state.vote = vote;
+        self.state.rests = false;
+        self.state.leader_forgotten = false;
+        self.state.seen_term = self.state.seen_term.max(vote.term);
+        let io = self.state.lane.submit(self.state.log.last().next_index());
+        self.state.vote_io = io;
+        self.state.promise_cap = self.config.election_timeout_min;
+        self.push(Command::SaveVote { io, vote, promise_cap: self.state.promise_cap });
+        self.withdraw_replies();
     }
 
     /// Makes this node a follower. Ends its leadership or its campaign, and sets a new election deadline.

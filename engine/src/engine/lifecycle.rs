@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::misfit::stored_misfit;
-use super::state::{Role, State, Timing, WaitingKind};
+use super::state::{Role, State, WaitingKind};
+use super::timing::Timing;
 use super::{Engine, RestartState};
 use crate::log_ids::LogIds;
 use crate::log_lane::LogLane;

@@ -1,6 +1,7 @@
 //! `Engine`: the Raft protocol of one node.
 
 mod append;
+mod apply;
 mod awaited;
 mod candidate_behind;
 mod change;
@@ -16,11 +17,13 @@ mod misfit;
 mod promise;
 mod reads;
 mod renewal;
+mod replies;
 pub(crate) mod rest;
 mod sign_of_life;
 mod snapshot;
 mod spare_followers;
 mod state;
+mod timing;
 mod transfer;
 mod watchdog;
 
@@ -30,20 +33,16 @@ mod tests;
 pub use leader::{NotProposed, Proposed};
 pub use misfit::Misfit;
 pub use state::RestartState;
-use state::{Role, State, Timing};
+use state::{Role, State};
+use timing::Timing;
 pub use watchdog::{Stall, StepDown};
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::time::Duration;
 
 use crate::log_sizes::LogSizes;
-use crate::{
-    AppendReply, AppendResult, Command, EngineConfig, HeartbeatReply, LogId, LogIdOptionExt, Node, NodeId,
-    Reply, SnapshotReply, StoredMembership, Timestamp, Vote, VoteReply,
-};
-use state::{WaitingKind, WaitingReply};
+use crate::{Command, EngineConfig, LogId, LogIdOptionExt, Node, NodeId, StoredMembership, Timestamp, Vote};
 
 /// The Raft protocol of one node. It only computes: it has no clock and no I/O, and its random numbers come from its
 /// seed.
@@ -390,223 +389,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.commands.push(command);
     }
 
-    fn respond(&mut self, token: u64, reply: Reply<NID>) {
-        self.push(Command::Respond { token, reply });
-    }
-
-    /// Answers when write `io` is durable, or at once if it is durable already.
-    fn respond_when_durable(&mut self, io: u64, token: u64, kind: WaitingKind<NID>) {
-        let waiting = WaitingReply { io, token, vote: self.state.vote, kind };
-        if io <= self.state.lane.flushed() {
-            return self.send_reply(waiting, true);
-        }
-        let at = self.state.waiting_replies.partition_point(|earlier| earlier.io <= io);
-        self.state.waiting_replies.insert(at, waiting);
-    }
-
-    /// Sends the answers whose writes are durable.
-    fn release_replies(&mut self) {
-        let flushed = self.state.lane.flushed();
-        while self.state.waiting_replies.front().is_some_and(|waiting| waiting.io <= flushed) {
-            let waiting = self.state.waiting_replies.pop_front().expect("the queue is not empty");
-            self.send_reply(waiting, true);
-        }
-    }
-
-    /// Called when the vote has changed. Refuses the requests whose answers still wait under the earlier vote, because
-    /// this node no longer follows that vote.
-    fn withdraw_replies(&mut self) {
-        let vote = self.state.vote;
-        for waiting in std::mem::take(&mut self.state.waiting_replies) {
-            // The initial membership was written under no vote.
-            if waiting.vote.same_candidate(&vote) || matches!(waiting.kind, WaitingKind::Initialize) {
-                self.state.waiting_replies.push_back(waiting);
-            } else {
-                self.send_reply(waiting, false);
-            }
-        }
-    }
-
-    fn send_reply(&mut self, waiting: WaitingReply<NID>, holds: bool) {
-        let WaitingReply { token, kind, .. } = waiting;
-        // The node may have learned since the request that it must take no part.
-        let holds = holds && !self.state.set_back;
-        match kind {
-            WaitingKind::Vote => self.send_vote_reply(token, false, holds, false),
-            WaitingKind::Heartbeat { position, promised } => {
-                self.send_heartbeat_reply(token, position, holds.then_some(promised));
-            }
-            WaitingKind::Append { position, matched, promised } => {
-                // A leader never replaces entries that it has sent. If they are no longer in the log, a peer has lied.
-                let intact = matched.is_none_or(|matched| self.matches(&matched));
-                let damaged = self.lacking().is_some_and(|first| first < matched.next_index());
-                let result = match (holds, intact) {
-                    (true, true) if damaged => AppendResult::Busy,
-                    (true, true) => AppendResult::Matched(matched),
-                    (true, false) => AppendResult::Conflict { hint: self.state.log.last() },
-                    (false, _) => AppendResult::HigherVote,
-                };
-                self.send_append_reply(
-                    token,
-                    position,
-                    result,
-                    if holds { promised } else { Duration::ZERO },
-                );
-            }
-            WaitingKind::Conflict { position, hint, promised } => match holds {
-                true => {
-                    self.send_append_reply(token, position, AppendResult::Conflict { hint }, promised);
-                }
-                false => self.refuse_append(token, position, AppendResult::HigherVote),
-            },
-            WaitingKind::Snapshot { position, matched } => {
-                let result =
-                    if holds { AppendResult::Matched(Some(matched)) } else { AppendResult::HigherVote };
-                self.send_snapshot_reply(token, position, result);
-            }
-            WaitingKind::Initialize => self.respond(token, Reply::Initialize(Ok(()))),
-        }
-    }
-
-    fn send_vote_reply(&mut self, token: u64, pre_vote: bool, granted: bool, removed: bool) {
-        let reply = VoteReply {
-            pre_vote,
-            from: self.config.replica,
-            vote: self.state.vote,
-            granted,
-            last_log_id: self.state.log.last(),
-            removed,
-        };
-        self.respond(token, Reply::Vote(reply));
-    }
-
-    /// Answers a heartbeat with the promise that this node gives; `None` refuses the heartbeat.
-    fn send_heartbeat_reply(&mut self, token: u64, position: u64, promised: Option<Duration>) {
-        let reply = HeartbeatReply {
-            from: self.config.replica,
-            vote: self.state.vote,
-            position,
-            accepted: promised.is_some(),
-            promised: promised.unwrap_or_default(),
-        };
-        self.respond(token, Reply::Heartbeat(reply));
-    }
-
-    /// Answers an append without a promise.
-    fn refuse_append(&mut self, token: u64, position: u64, result: AppendResult<NID>) {
-        self.send_append_reply(token, position, result, Duration::ZERO);
-    }
-
-    fn send_append_reply(
-        &mut self,
-        token: u64,
-        position: u64,
-        result: AppendResult<NID>,
-        promised: Duration,
-    ) {
-        let reply =
-            AppendReply { from: self.config.replica, vote: self.state.vote, position, result, promised };
-        self.respond(token, Reply::Append(reply));
-    }
-
-    fn send_snapshot_reply(&mut self, token: u64, position: u64, result: AppendResult<NID>) {
-        let reply = SnapshotReply { from: self.config.replica, vote: self.state.vote, position, result };
-        self.respond(token, Reply::Snapshot(reply));
-    }
-
-    /// Replaces this node's vote by a greater one, and orders its write. The caller sets the role.
-    fn save_vote(&mut self, vote: Vote<NID>) {
-        assert!(
-            vote > self.state.vote,
-            "a new vote must be greater than the one before: {vote} after {}",
-            self.state.vote
-        );
-        self.state.vote = vote;
-        self.state.rests = false;
-        self.state.leader_forgotten = false;
-        self.state.seen_term = self.state.seen_term.max(vote.term);
-        let io = self.state.lane.submit(self.state.log.last().next_index());
-        self.state.vote_io = io;
-        self.state.promise_cap = self.config.election_timeout_min;
-        self.push(Command::SaveVote { io, vote, promise_cap: self.state.promise_cap });
-        self.withdraw_replies();
-    }
-
-    /// Commits the entries up to `upto`, which the log must have, and orders them to be applied. Does nothing if they
-    /// are committed already.
-    fn advance_commit(&mut self, upto: Option<LogId<NID>>) {
-        let Some(upto) = upto.filter(|upto| Some(*upto) > self.state.committed) else { return };
-        debug_assert!(self.state.log.holds(&upto), "{upto} is to be committed but is not in the log");
-        self.state.committed = Some(upto);
-        self.settle_memberships();
-        if matches!(self.state.role, Role::Leader(_)) {
-            self.push(Command::ReplicateCommitted { committed: upto });
-            self.confirm_reads();
-        }
-        self.order_apply();
-    }
-
     /// Remembers whether a membership has ever named this node with its store.
     fn note_membership(&mut self) {
         let me = &self.config.replica;
         if !self.state.was_member {
             self.state.was_member = self.state.memberships.iter().any(|stored| stored.membership.knows(me));
         }
-    }
-
-    /// Removes the memberships before the last committed one: no truncation can put them in force again.
-    fn settle_memberships(&mut self) {
-        let committed = self.state.committed;
-        let memberships = &mut self.state.memberships;
-        if memberships.len() == 1 {
-            return;
-        }
-        let settled = memberships.iter().rposition(|stored| stored.log_id <= committed).unwrap_or(0);
-        memberships.drain(..settled);
-    }
-
-    /// Orders the entries to be applied that are committed and durable here, but only as many as
-    /// [`max_unapplied_bytes`](EngineConfig::max_unapplied_bytes) allows.
-    fn order_apply(&mut self) {
-        if self.state.installing.is_some() {
-            return;
-        }
-        let since = self.state.apply_ordered.next_index();
-        if self.state.committed.next_index() <= since {
-            return;
-        }
-        let applied = self.state.applied.next_index();
-        // If nothing else is being applied, a single entry may be of any size.
-        let least = if applied == since { since + 1 } else { since };
-        let fitting = self.sizes.fitting(applied, self.config.max_unapplied_bytes).unwrap_or(u64::MAX);
-        let end = self.state.committed.next_index().min(self.state.lane.durable()).min(fitting.max(least));
-        if end <= since {
-            return;
-        }
-        let upto = self.state.log.get(end - 1).expect("what is committed and not applied is in the log");
-        self.state.apply_ordered = Some(upto);
-        self.push(Command::SaveCommitted { committed: upto });
-        self.push(match self.state.role {
-            Role::Leader(_) => Command::LeaderCommit { since, upto },
-            _ => Command::FollowerCommit { since, upto },
-        });
-    }
-
-    /// The driver reports that the state machine has applied everything up to `log_id`.
-    ///
-    /// # Panics
-    /// If the engine has not ordered `log_id` to be applied.
-    pub fn handle_applied(&mut self, now: Timestamp, log_id: LogId<NID>) {
-        self.enter("handle_applied");
-        if Some(log_id) <= self.state.applied {
-            return;
-        }
-        assert!(Some(log_id) <= self.state.apply_ordered, "{log_id} is applied but was not ordered to be");
-        self.state.applied = Some(log_id);
-        self.release_reads();
-        self.consider_snapshot();
-        self.arm_snapshot(now);
-        self.consider_purge(now);
-        self.order_apply();
     }
 }
