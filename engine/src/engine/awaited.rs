@@ -32,6 +32,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             || leader.asked.is_some()
             || leader.transfer.is_some()
             || leader.outvoted
-            || !self.timing.leaving.is_empty()
+            || !self.timing.leader.leaving.is_empty()
     }
 }

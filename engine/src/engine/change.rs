@@ -313,7 +313,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = self.state.log.last();
         let log_end = last.next_index();
         let mut session = self.state.session;
-        self.timing.spare_followers.include_now(now);
+        self.timing.leader.spare_followers.include_now(now);
         let (mut start, mut stop) = (Vec::new(), Vec::new());
         let Role::Leader(leader) = &mut self.state.role else { return };
         for (id, member) in stored.membership.nodes().iter().filter(|(id, _)| **id != me) {
@@ -335,19 +335,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                     session += 1;
                     let new = Follower::new(member.store_id, session);
                     stop.extend(leader.followers.insert(*id, new).map(|old| old.session));
-                    self.timing.confirmed_at.remove(id);
-                    self.timing.promised_until.remove(id);
-                    self.timing.catch_up_rounds.insert(*id, CatchUpRound { began: now, end: log_end });
+                    self.timing.leader.confirmed_at.remove(id);
+                    self.timing.leader.promised_until.remove(id);
+                    self.timing.leader.catch_up_rounds.insert(*id, CatchUpRound { began: now, end: log_end });
                 }
             }
-            self.timing.leaving.remove(id);
+            self.timing.leader.leaving.remove(id);
             start.push(target(*id, member, session, last));
         }
         for (id, follower) in &mut leader.followers {
             if follower.leaving.is_none() && !stored.membership.nodes().contains_key(id) {
                 let stated = stored.log_id.expect("a membership that removes a node is stated by an entry");
                 follower.leaving = Some(Leaving { stated, position: None });
-                self.timing.leaving.insert(*id, now + self.config.removed_node_timeout);
+                self.timing.leader.leaving.insert(*id, now + self.config.removed_node_timeout);
             }
         }
         self.state.session = session;
@@ -422,7 +422,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             let knows = leaving.position.is_some_and(|position| follower.confirmed >= position);
             if held && knows {
                 stop.push(follower.session);
-                self.timing.leaving.remove(id);
+                self.timing.leader.leaving.remove(id);
                 return false;
             }
             if held && leaving.position.is_none() {
@@ -448,12 +448,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Ends the replication to removed nodes that have not acknowledged their removal in time.
     pub(super) fn expire_leaving(&mut self, now: Timestamp) {
-        let late: BTreeSet<NID> =
-            self.timing.leaving.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| *id).collect();
+        let late: BTreeSet<NID> = self
+            .timing
+            .leader
+            .leaving
+            .iter()
+            .filter(|(_, deadline)| **deadline <= now)
+            .map(|(id, _)| *id)
+            .collect();
         if late.is_empty() {
             return;
         }
-        self.timing.leaving.retain(|id, _| !late.contains(id));
+        self.timing.leader.leaving.retain(|id, _| !late.contains(id));
         let Role::Leader(leader) = &mut self.state.role else { return };
         let stop = late.iter().filter_map(|id| leader.followers.remove(id)).map(|follower| follower.session);
         let stop = stop.collect();
@@ -467,7 +473,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let limit = self.config.election_timeout_min;
         let Role::Leader(leader) = &mut self.state.role else { return };
         let Some(follower) = leader.followers.get_mut(&id) else { return };
-        let round = self.timing.catch_up_rounds.entry(id).or_insert(CatchUpRound { began: now, end });
+        let round = self.timing.leader.catch_up_rounds.entry(id).or_insert(CatchUpRound { began: now, end });
         if follower.matched.next_index() >= round.end {
             follower.caught_up = now.since(round.began) <= limit;
             *round = CatchUpRound { began: now, end };
@@ -483,6 +489,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         };
         let in_time = self
             .timing
+            .leader
             .catch_up_rounds
             .get(id)
             .is_some_and(|round| now.since(round.began) <= self.config.election_timeout_min);
@@ -493,7 +500,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// and the voters answer. The log states which learners these are, so every leader knows.
     pub(super) fn consider_promotion(&mut self, now: Timestamp) {
         let membership = &self.membership().membership;
-        if self.timing.asked.is_some() || !membership.has_learner_to_promote() {
+        if self.timing.leader.asked.is_some() || !membership.has_learner_to_promote() {
             return;
         }
         let wishes = membership.nodes().iter().filter(|(_, member)| member.promote);

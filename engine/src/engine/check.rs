@@ -199,21 +199,21 @@ impl<NID: NodeId> Checker<NID> {
             Role::Leader(leader) => (true, leader.transfer.is_some(), leader.asked.is_some()),
             _ => (false, false, false),
         };
-        let heartbeat = timing.heartbeat;
+        let heartbeat = timing.leader.heartbeat;
         holds!(self.call, heartbeat.is_some() == leads, "leads: {leads}, next heartbeat: {heartbeat:?}");
         holds!(
             self.call,
-            timing.transfer.is_some() == transfers,
+            timing.leader.transfer.is_some() == transfers,
             "hands over: {transfers}, deadline: {:?}",
-            timing.transfer
+            timing.leader.transfer
         );
         holds!(
             self.call,
-            timing.asked.is_some() == asks,
+            timing.leader.asked.is_some() == asks,
             "asks voters: {asks}, deadline: {:?}",
-            timing.asked
+            timing.leader.asked
         );
-        let leaving = &timing.leaving;
+        let leaving = &timing.leader.leaving;
         holds!(
             self.call,
             leads || leaving.is_empty(),

@@ -3,6 +3,7 @@
 use litemap::LiteMap;
 
 use super::state::{Leader, Role, Transfer};
+use super::timing::LeaderTiming;
 use super::watchdog::StepDown;
 use super::{Engine, is_believable};
 use crate::{
@@ -73,7 +74,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let last = LogId { leader_id, index: first + count - 1 };
         self.state.log.extend(last, count);
         self.sizes.append(count, bytes);
-        self.timing.spare_followers.note_proposal(bytes);
+        self.timing.leader.spare_followers.note_proposal(bytes);
         let io = self.state.lane.submit(last.index + 1);
         self.push(Command::AppendInputEntries { io, first, last });
         self.push(Command::ReplicateInputEntries { last });
@@ -84,18 +85,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// is committed, all entries before it are committed too (paper, 5.4.2 and 8).
     pub(super) fn become_leader(&mut self, now: Timestamp) {
         self.timing.election = None;
-        self.timing.heartbeat = Some(now + self.config.heartbeat_interval);
-        self.timing.led_since = now;
+        self.timing.leader = LeaderTiming::begin(&self.config, now);
         self.timing.stepped_down = None;
-        self.timing.confirmed_at.clear();
-        self.timing.promised_until.clear();
-        self.timing.commit_watch = Default::default();
-        self.timing.drawn.clear();
         self.begin_awake(now);
         let vote = self.state.vote.commit();
         let first_own = LogId { leader_id: vote.leader_id(), index: self.state.log.last().next_index() };
-        self.timing.catch_up_rounds.clear();
-        self.timing.leaving.clear();
         let membership = self.membership().membership.clone();
         self.state.role = Role::Leader(Box::new(Leader {
             first_own,
@@ -118,18 +112,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn draw_position(&mut self, now: Timestamp) -> u64 {
         self.state.position += 1;
         // Spare followers get it with the next entries. Otherwise they would need a heartbeat.
-        self.timing.spare_followers.include_next_time();
+        self.timing.leader.spare_followers.include_next_time();
         let confirmed = match &self.state.role {
             Role::Leader(leader) => leader.followers.values().map(|follower| follower.confirmed).min(),
             _ => None,
         };
-        self.timing.note_drawn(self.state.position, now, confirmed.unwrap_or(self.state.position));
+        self.timing.leader.drawn.note(self.state.position, now, confirmed.unwrap_or(self.state.position));
         self.state.position
     }
 
     pub(super) fn send_heartbeat(&mut self, now: Timestamp) {
         let position = self.draw_position(now);
-        self.timing.beaten_at = now;
+        self.timing.leader.last_heartbeat = now;
         self.push(Command::SendHeartbeat { position });
     }
 
@@ -137,7 +131,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// [`propose`](Self::propose): if the followers confirm this position in time, they need no heartbeat.
     pub fn refresh_position(&mut self, now: Timestamp) -> u64 {
         self.enter("refresh_position");
-        let newest = self.timing.drawn_at(self.state.position).unwrap_or(Timestamp::ZERO);
+        let newest = self.timing.leader.drawn.of(self.state.position).unwrap_or(Timestamp::ZERO);
         if matches!(self.state.role, Role::Leader(_))
             && now.since(newest) >= self.config.heartbeat_interval / 2
         {
@@ -151,11 +145,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// only heartbeats carry the state hash.
     fn later_heartbeat(&self, now: Timestamp) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.state.role else { return None };
-        let confirmed_at = |id| self.timing.confirmed_at.get(id).copied();
+        let confirmed_at = |id| self.timing.leader.confirmed_at.get(id).copied();
         let heard = leader.followers.keys().map(confirmed_at).min().flatten()?;
         let due = heard + self.config.heartbeat_interval;
         let in_use = self.rest.is_used_since(heard);
-        (in_use && now < due && now.since(self.timing.beaten_at) < self.config.election_timeout_max)
+        (in_use
+            && now < due
+            && now.since(self.timing.leader.last_heartbeat) < self.config.election_timeout_max)
             .then_some(due)
     }
 
@@ -174,7 +170,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered for the longest
     /// election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress (`watchdog.rs`).
     pub(super) fn beat_if_due(&mut self, now: Timestamp) {
-        if self.timing.heartbeat.is_none_or(|deadline| now < deadline) {
+        if self.timing.leader.heartbeat.is_none_or(|deadline| now < deadline) {
             return;
         }
         self.rest_is_over(now);
@@ -187,10 +183,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.step_down(now, StepDown::Stalled(stall));
         }
         if let Some(later) = self.later_heartbeat(now) {
-            self.timing.heartbeat = Some(later);
+            self.timing.leader.heartbeat = Some(later);
             return;
         }
-        self.timing.heartbeat = Some(now + self.config.heartbeat_interval);
+        self.timing.leader.heartbeat = Some(now + self.config.heartbeat_interval);
         self.ask_for_rest_if_idle(now, self.state.position + 1);
         self.send_heartbeat(now);
     }
@@ -200,12 +196,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// start of this leadership, or the end of its last rest: during a rest, nobody is asked.
     pub(super) fn quorum_heard_at(&self, now: Timestamp) -> Timestamp {
         let me = self.id();
-        let confirmed = &self.timing.confirmed_at;
+        let confirmed = &self.timing.leader.confirmed_at;
         quorum::committed(self.membership().membership.voters(), now, |id| {
             if *id == me { Some(now) } else { confirmed.get(id).copied() }
         })
         .unwrap_or(Timestamp::ZERO)
-        .max(self.timing.led_since)
+        .max(self.timing.leader.began)
         .max(self.rest.awake_since)
     }
 
@@ -244,8 +240,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             // It has not agreed to rest.
             self.wake(now);
         }
-        if let Some(at) = self.timing.drawn_at(confirmed) {
-            let latest = self.timing.confirmed_at.entry(report.target.node_id).or_insert(at);
+        if let Some(at) = self.timing.leader.drawn.of(confirmed) {
+            let latest = self.timing.leader.confirmed_at.entry(report.target.node_id).or_insert(at);
             *latest = at.max(*latest);
         }
         if let Some(promised) = report.promised {
@@ -338,11 +334,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// reads, membership changes and transfers are answered.
     pub(super) fn give_up_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.state.role, Role::Follower) else { return };
-        self.timing.heartbeat = None;
+        self.timing.leader = LeaderTiming::default();
         self.end_rest();
-        self.timing.transfer = None;
-        self.timing.asked = None;
-        self.timing.leaving.clear();
         if let Some(token) = leader.asked.and_then(|asked| asked.token) {
             self.respond(token, Reply::Membership(Err(ChangeRefused::NotLeader { leader: None })));
         }
@@ -354,7 +347,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             let result = if told { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
             self.respond(token, Reply::Transfer(result));
         }
-        self.timing.spare_followers = Default::default();
         let stop = leader.followers.values().map(|follower| follower.session).collect();
         self.push(Command::RebuildReplications { start: Vec::new(), stop });
         self.push(Command::AbandonWrites { since: self.state.committed.next_index() });

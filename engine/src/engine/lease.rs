@@ -29,7 +29,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let me = self.id();
         let forever = Timestamp::from_nanos(u64::MAX);
         let until = quorum::committed(self.membership().membership.voters(), forever, |id| {
-            if *id == me { Some(forever) } else { self.timing.promised_until.get(id).copied() }
+            if *id == me { Some(forever) } else { self.timing.leader.promised_until.get(id).copied() }
         });
         until.is_some_and(|until| now < until)
     }
@@ -57,9 +57,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if promised.position > self.state.position {
             return;
         }
-        let Some(drawn) = self.timing.drawn_at(promised.position) else { return };
+        let Some(drawn) = self.timing.leader.drawn.of(promised.position) else { return };
         let until = drawn + less_drift(within, self.config.clock_drift_ppm);
-        let known = self.timing.promised_until.entry(from).or_insert(until);
+        let known = self.timing.leader.promised_until.entry(from).or_insert(until);
         *known = until.max(*known);
     }
 }

@@ -8,6 +8,7 @@ mod change;
 #[cfg_attr(not(debug_assertions), path = "check_off.rs")]
 mod check;
 mod damage;
+mod draw_times;
 mod election;
 mod headers;
 mod leader;
@@ -224,21 +225,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// When to call [`handle_deadline`](Engine::handle_deadline) next; `None` if the engine waits for no deadline.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let timing = &self.timing;
-        match self.state.role {
-            Role::Leader(_) => {
-                let leaving = timing.leaving.values().copied().min();
-                Timestamp::earliest([
-                    timing.heartbeat,
-                    timing.spare_followers.deadline(),
-                    timing.transfer,
-                    timing.asked,
-                    leaving,
-                    timing.snapshot,
-                ])
-            }
-            _ => Timestamp::earliest([timing.election, timing.snapshot]),
-        }
+        let of_role =
+            if self.is_leader() { self.timing.leader.next_deadline() } else { self.timing.election };
+        Timestamp::earliest([of_role, self.timing.snapshot])
     }
 
     /// The commands since the last call, in order.
@@ -280,7 +269,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         state.confirmed_reads.shrink_to_fit();
         state.memberships.shrink_to_fit();
         state.log.shrink();
-        self.timing.shrink(matches!(state.role, Role::Leader(_)));
+        self.timing.leader.drawn.shrink();
         self.sizes.shrink();
     }
 

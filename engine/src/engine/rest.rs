@@ -202,7 +202,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.rest.used = true;
         if self.rest.asked.is_some() {
             // Only a message ends the rest of a follower.
-            self.timing.spare_followers.include_next_time();
+            self.timing.leader.spare_followers.include_next_time();
         }
         if !self.rest.resting {
             self.rest.interrupt();
@@ -233,7 +233,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.wake(now);
                 if self.rest.early && self.state.committed < self.state.log.last() {
                     // The new entries end the rest of the followers.
-                    self.timing.heartbeat = Some(now + self.config.heartbeat_interval);
+                    self.timing.leader.heartbeat = Some(now + self.config.heartbeat_interval);
                 }
             }
         } else if self.rest.time.is_some()
@@ -241,7 +241,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && self.rest.asked.is_none()
             && self.has_nothing_to_do()
         {
-            self.timing.heartbeat = Some(now);
+            self.timing.leader.heartbeat = Some(now);
         }
     }
 
@@ -251,7 +251,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             let used = self.rest.used;
             self.begin_awake(now);
             self.rest.used = used;
-            self.timing.heartbeat = Some(now);
+            self.timing.leader.heartbeat = Some(now);
         }
     }
 
@@ -293,7 +293,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.rest.agreed.insert(from);
         if !self.rest.resting && self.has_nothing_to_do() && self.enough_rest() {
             (self.rest.resting, self.rest.used) = (true, false);
-            self.timing.heartbeat = Some(now + time / 2);
+            self.timing.leader.heartbeat = Some(now + time / 2);
         }
     }
 
@@ -322,7 +322,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && leader.change.is_none()
             && leader.transfer.is_none()
             && !leader.outvoted
-            && self.timing.leaving.is_empty()
+            && self.timing.leader.leaving.is_empty()
             && state.membership().membership.voters().len() == 1
             && leader.followers.values().all(|follower| !follower.reachable || follower.matched == last)
     }

@@ -29,7 +29,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let position = self.state.position;
         if let Role::Leader(leader) = &mut self.state.role {
             leader.asked = Some(AskedChange { position, voters, token, change, preconditions });
-            self.timing.asked = Some(now + self.config.election_timeout_min);
+            self.timing.leader.asked = Some(now + self.config.election_timeout_min);
         }
     }
 
@@ -56,7 +56,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// another node may lead by now. Then the caller continues to wait, as readers do, until the present voters answer
     /// or this node steps down.
     pub(super) fn expire_question(&mut self, now: Timestamp) {
-        if self.timing.asked.is_none_or(|deadline| now < deadline) {
+        if self.timing.leader.asked.is_none_or(|deadline| now < deadline) {
             return;
         }
         let me = self.id();
@@ -64,7 +64,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(asked) = &leader.asked else { return };
         let present = self.membership().membership.voters();
         if !silent_voters(present, asked.position, leader, me).is_empty() {
-            self.timing.asked = Some(now + self.config.election_timeout_min);
+            self.timing.leader.asked = Some(now + self.config.election_timeout_min);
             return;
         }
         let (token, silent) = (asked.token, silent_voters(&asked.voters, asked.position, leader, me));
@@ -76,7 +76,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Removes the question, if there is one, and returns it.
     pub(super) fn end_question(&mut self) -> Option<AskedChange<NID, N>> {
-        self.timing.asked = None;
+        self.timing.leader.asked = None;
         match &mut self.state.role {
             Role::Leader(leader) => leader.asked.take(),
             _ => None,

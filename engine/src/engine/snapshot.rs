@@ -156,14 +156,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// snapshot instead.
     fn pinned(&self, now: Timestamp, end: u64) -> u64 {
         let Role::Leader(leader) = &self.state.role else { return end };
-        let led = now.since(self.timing.led_since);
+        let led = now.since(self.timing.leader.began);
         let pins = leader.followers.iter().filter(|(id, follower)| {
             // A new leader does not know yet what its followers need, so it purges nothing at first. Most likely, none
             // of them needs much.
             if follower.needed == 0 && led < self.config.election_timeout_max {
                 return true;
             }
-            let absent = self.timing.confirmed_at.get(id).map_or(led, |at| now.since(*at).min(led));
+            let absent = self.timing.leader.confirmed_at.get(id).map_or(led, |at| now.since(*at).min(led));
             absent < self.config.purge_pin_absence
                 && self.sizes.weight(follower.needed..end) <= self.config.purge_pin_bytes
         });

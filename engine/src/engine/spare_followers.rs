@@ -71,7 +71,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// passed. If their missing entries are not committed after 5 ms, it does so then. Pass zero if all followers get a message anyway.
     pub fn replicates_to_all(&mut self, now: Timestamp, lag: Duration) -> bool {
         self.enter("replicates_to_all");
-        let spare = &mut self.timing.spare_followers;
+        let spare = &mut self.timing.leader.spare_followers;
         let may_wait = !spare.needed.is_empty() && spare.bytes < FULL_APPEND_BYTES;
         let Some(told_at) = spare.told_at.filter(|told_at| may_wait && now.since(*told_at) < lag / 2) else {
             (spare.told_at, spare.bytes) = (Some(now), 0);
@@ -86,14 +86,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether this leader can commit without `follower`, as far as the last commit has shown: see
     /// [`replicates_to_all`](Self::replicates_to_all).
     pub fn is_spare(&self, follower: &NID) -> bool {
-        let needed = &self.timing.spare_followers.needed;
+        let needed = &self.timing.leader.spare_followers.needed;
         !needed.is_empty() && !needed.contains(follower)
     }
 
     /// Called after each commit. The needed followers stay the same if they all have the committed entries. Otherwise the leader
     /// chooses among those that do.
     pub(super) fn choose_needed_followers(&mut self) {
-        let (me, state, spare) = (self.id(), &self.state, &mut self.timing.spare_followers);
+        let (me, state, spare) = (self.id(), &self.state, &mut self.timing.leader.spare_followers);
         let Role::Leader(leader) = &state.role else { return };
         if state.committed == state.log.last() {
             spare.due_uncommitted = None;
@@ -118,13 +118,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when `follower` has ceased to answer.
     pub(super) fn replace_if_needed(&mut self, now: Timestamp, follower: NID) {
         if !self.is_spare(&follower) {
-            self.timing.spare_followers.include_now(now);
+            self.timing.leader.spare_followers.include_now(now);
         }
     }
 
     /// Orders the entries that the spare followers lack, if they are due.
     pub(super) fn replicate_to_spare_if_due(&mut self, now: Timestamp) {
-        let spare = &mut self.timing.spare_followers;
+        let spare = &mut self.timing.leader.spare_followers;
         let is_due = spare.deadline().is_some_and(|deadline| deadline <= now);
         if let Some(last) = self.state.log.last().filter(|_| is_due) {
             (spare.told_at, spare.due, spare.due_uncommitted) = (None, None, None);

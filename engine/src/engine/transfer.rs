@@ -53,8 +53,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn begin_transfer(&mut self, now: Timestamp, token: Option<u64>, to: NID) {
         let Role::Leader(leader) = &mut self.state.role else { return };
         leader.transfer = Some(Transfer { to, token, told: false });
-        self.timing.transfer = Some(now + self.config.election_timeout_min);
-        self.timing.spare_followers.include_now(now);
+        self.timing.leader.transfer = Some(now + self.config.election_timeout_min);
+        self.timing.leader.spare_followers.include_now(now);
         self.tell_target();
     }
 
@@ -99,10 +99,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Ends the transfer if the target took too long. This node continues to lead. If the target is still elected
     /// later, this node learns of it as of any other election.
     pub(super) fn expire_transfer(&mut self, now: Timestamp) {
-        if self.timing.transfer.is_none_or(|deadline| now < deadline) {
+        if self.timing.leader.transfer.is_none_or(|deadline| now < deadline) {
             return;
         }
-        self.timing.transfer = None;
+        self.timing.leader.transfer = None;
         let Role::Leader(leader) = &mut self.state.role else { return };
         if let Some(Transfer { to, token: Some(token), .. }) = leader.transfer.take() {
             self.respond(token, Reply::Transfer(Err(TransferRefused::TimedOut { to })));

@@ -87,7 +87,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let stands = |watch: &Watch, limit| watch.since.is_some_and(|since| now.since(since) >= limit);
         let lacks_uncommitted =
             self.lacking().is_some_and(|index| index >= self.state.committed.next_index());
-        if lacks_uncommitted && stands(&self.timing.commit_watch, self.config.election_timeout_max) {
+        if lacks_uncommitted && stands(&self.timing.leader.commit_watch, self.config.election_timeout_max) {
             return Some(Stall::Commit);
         }
         let timeout = self.config.stall_timeout?;
@@ -95,7 +95,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let watched = [
             (Stall::Flush, &self.timing.flush_watch, timeout),
             (Stall::Apply, &self.timing.apply_watch, timeout),
-            (Stall::Commit, &self.timing.commit_watch, for_commit),
+            (Stall::Commit, &self.timing.leader.commit_watch, for_commit),
         ];
         watched.into_iter().find(|(_, watch, limit)| stands(watch, *limit)).map(|(stall, ..)| stall)
     }
@@ -113,7 +113,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// A follower has received more of the log or of a snapshot. If it is a voter, this counts as progress of commit.
     pub(super) fn note_follower_progress(&mut self, now: Timestamp, id: NID) {
         if self.membership().membership.is_voter(&id)
-            && let Some(since) = &mut self.timing.commit_watch.since
+            && let Some(since) = &mut self.timing.leader.commit_watch.since
         {
             *since = now;
         }
@@ -124,11 +124,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let (state, timing) = (&self.state, &mut self.timing);
         timing.flush_watch.update(now, state.lane.flushed(), state.lane.submitted());
         timing.apply_watch.update(now, state.applied.next_index(), state.apply_ordered.next_index());
+        // Only a leader decides what is committed.
         if matches!(state.role, Role::Leader(_)) {
-            timing.commit_watch.update(now, state.committed.next_index(), state.log.last().next_index());
-        } else {
-            // Only a leader decides what is committed.
-            timing.commit_watch = Watch::default();
+            timing.leader.commit_watch.update(
+                now,
+                state.committed.next_index(),
+                state.log.last().next_index(),
+            );
         }
     }
 }

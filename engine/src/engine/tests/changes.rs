@@ -36,7 +36,7 @@ fn change_if(node: &mut Bench, change: &Change, conditions: &[ChangePrecondition
 /// Asks for a change, and all voters answer.
 fn change(node: &mut Bench, wanted: Change) -> (u64, Vec<Cmd>) {
     let (token, mut commands) = change_if(node, &wanted, &[]);
-    if node.engine.timing.asked.is_some() {
+    if node.engine.timing.leader.asked.is_some() {
         commands.extend(answer(node, &[2, 3, 4, 5]));
     }
     (token, commands)
@@ -51,7 +51,7 @@ pub(super) fn answer(node: &mut Bench, ids: &[u64]) -> Vec<Cmd> {
 
 /// Only the followers `ids` answer, until the leader waits no longer for the others.
 fn only_these_answer(node: &mut Bench, ids: &[u64]) {
-    while node.engine.timing.asked.is_some() {
+    while node.engine.timing.leader.asked.is_some() {
         answer(node, ids);
         node.deadline();
     }
@@ -405,7 +405,7 @@ fn about_to_promote_4() -> Bench {
     change(&mut node, learner(4, true));
     spread(&mut node, &[2, 3]);
     node.report(4, Some(at(1, 2)), 1);
-    assert!(node.engine.timing.asked.is_some());
+    assert!(node.engine.timing.leader.asked.is_some());
     node
 }
 
@@ -423,7 +423,7 @@ fn a_caller_does_not_wait_for_the_question_about_a_promotion() {
     let mut node = about_to_promote_4();
     change_if(&mut node, &Change::RemoveNodes([4].into()), &[]);
     assert_eq!(text(&node), "{1,2,3}", "a learner is removed at once");
-    assert!(node.engine.timing.asked.is_none(), "and there is no learner to promote");
+    assert!(node.engine.timing.leader.asked.is_none(), "and there is no learner to promote");
     let mut node = about_to_promote_4();
     change_if(&mut node, &Change::RemoveVoters([3].into()), &[]);
     assert_eq!(stated(&answer(&mut node, &[2])).expect("begun").to_string(), "{1,2,3}+{1,2} learners {4}");
@@ -689,16 +689,16 @@ fn what_an_earlier_store_of_a_node_answered_and_promised_counts_for_no_later_one
     report.promised = Some(Promised { position, within: Duration::from_millis(100) });
     node.engine.handle_replication_report(node.now, report);
     assert!(
-        node.engine.timing.confirmed_at.contains_key(&3)
-            && node.engine.timing.promised_until.contains_key(&3)
+        node.engine.timing.leader.confirmed_at.contains_key(&3)
+            && node.engine.timing.leader.promised_until.contains_key(&3)
     );
     change(&mut node, Change::RemoveNodes([3].into()));
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
     let new = NewNode { store_id: StoreId(999), node: (), promote: false };
     change(&mut node, Change::AddLearners([(3, new)].into()));
-    assert!(!node.engine.timing.confirmed_at.contains_key(&3));
-    assert!(!node.engine.timing.promised_until.contains_key(&3));
+    assert!(!node.engine.timing.leader.confirmed_at.contains_key(&3));
+    assert!(!node.engine.timing.leader.promised_until.contains_key(&3));
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn a_new_leadership_begins_without_promises() {
     node.deadline();
     node.flush();
     // A promise from the earlier leadership that would still last.
-    node.engine.timing.promised_until.insert(2, node.now + PROMISE);
+    node.engine.timing.leader.promised_until.insert(2, node.now + PROMISE);
     node.grant(3);
     assert_eq!(node.engine.role(), ServerState::Leader);
     assert!(!node.engine.has_lease(node.now));
@@ -253,6 +253,6 @@ fn a_promise_is_not_shortened_by_a_later_one() {
 #[test]
 fn learners_promises_do_not_count() {
     let mut node = leader();
-    node.engine.timing.promised_until.insert(9, node.now + PROMISE);
+    node.engine.timing.leader.promised_until.insert(9, node.now + PROMISE);
     assert!(!node.engine.has_lease(node.now));
 }

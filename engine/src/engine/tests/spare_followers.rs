@@ -169,5 +169,5 @@ fn a_new_leadership_begins_without_spare_followers() {
     node.heartbeat(12, None);
     node.flush_all();
     assert!(!node.engine.is_spare(&3));
-    assert_eq!(node.engine.timing.spare_followers.deadline(), None);
+    assert_eq!(node.engine.timing.leader.spare_followers.deadline(), None);
 }
