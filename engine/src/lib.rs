@@ -37,6 +37,7 @@ mod membership_change;
 mod message;
 mod node;
 mod progress;
+mod promise;
 pub mod quorum;
 mod sender;
 mod time;

@@ -3,7 +3,8 @@
 use std::cmp::Ordering;
 
 use super::state::{Role, WaitingKind};
-use super::{Engine, is_believable, rest};
+use super::{Engine, is_believable};
+use crate::promise::Promise;
 use crate::{
     AppendHeader, AppendResult, Command, HeartbeatRequest, LogId, LogIdOptionExt, Node, NodeId, RaftEntry,
     Replica, StoreId, StoredMembership, Timestamp, Vote,
@@ -25,14 +26,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.disagree_at(now, committed.index);
             return self.send_heartbeat_reply(token, request.position, None);
         }
-        let (promise, rest) = rest::split(request.promise);
-        let promised = self.give_promise(now, promise);
+        let asked = Promise::decode(request.promise);
+        let promised = self.give_promise(now, asked.time());
         // The leader names only committed entries that this node has acknowledged. While a snapshot is being installed,
         // commit does not advance: a later heartbeat repeats the value.
         if self.state.installing.is_none() {
             self.advance_commit(request.committed.filter(|committed| self.state.log.holds(committed)));
         }
-        let promised = self.consider_rest(now, rest, request.committed, promised);
+        let promised = self.consider_rest(now, asked, request.committed, promised);
         self.respond_when_durable(
             self.state.vote_io,
             token,

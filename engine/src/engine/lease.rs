@@ -12,8 +12,9 @@
 
 use std::time::Duration;
 
+use super::Engine;
 use super::state::Role;
-use super::{Engine, rest};
+use crate::promise::Promise;
 use crate::{Node, NodeId, Promised, Timestamp, quorum};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
@@ -53,7 +54,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Notes until when a follower's promise lasts. A later promise never shortens an earlier one.
     pub(super) fn note_promise(&mut self, from: NID, promised: Promised) {
         // Believe no longer promise than this leader asks for, and no position that it has not drawn.
-        let within = rest::split(promised.within).0.min(self.promise_asked());
+        let within = Promise::decode(promised.within).time().min(self.promise_asked());
         if promised.position > self.state.position {
             return;
         }

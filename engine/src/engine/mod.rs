@@ -19,7 +19,7 @@ mod promise;
 mod reads;
 mod renewal;
 mod replies;
-pub(crate) mod rest;
+mod rest;
 mod sign_of_life;
 mod snapshot;
 mod spare_followers;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Engine;
 use super::state::{WaitingKind, WaitingReply};
+use crate::promise::Promise;
 use crate::{
     AppendReply, AppendResult, Command, HeartbeatReply, LogIdOptionExt, Node, NodeId, Reply, SnapshotReply,
     VoteReply,
@@ -102,13 +103,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Answers a heartbeat with the promise that this node gives; `None` refuses the heartbeat.
-    pub(super) fn send_heartbeat_reply(&mut self, token: u64, position: u64, promised: Option<Duration>) {
+    pub(super) fn send_heartbeat_reply(&mut self, token: u64, position: u64, promised: Option<Promise>) {
         let reply = HeartbeatReply {
             from: self.config.replica,
             vote: self.state.vote,
             position,
             accepted: promised.is_some(),
-            promised: promised.unwrap_or_default(),
+            promised: promised.map_or(Duration::ZERO, Promise::encode),
         };
         self.respond(token, Reply::Heartbeat(reply));
     }

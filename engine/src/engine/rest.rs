@@ -14,51 +14,22 @@
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.
 //!
-//! **On the wire**, the request is a promise that no leader of release 0.1.0 asks for: [`REST`] and the time to rest. A follower of
-//! that release shortens it to its usual promise, and so answers that it does not rest. One that rests adds `REST` to the promise
-//! in its answer.
+//! Request and agreement travel in the messages' field for the promise: see [`Promise`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Engine;
 use super::state::Role;
+use crate::promise::Promise;
 use crate::quorum::{self, VoteResult};
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteRequest};
 
-/// The least promise that means rest.
-const REST: Duration = Duration::from_secs(1 << 32);
 /// The longest rest that a follower agrees to.
 const LONGEST: Duration = Duration::from_secs(600);
 /// How long a used leader is idle before it asks for rest, in longest election timeouts. A leader that was not used
 /// asks at once.
 const IDLE_TIMEOUTS: u32 = 3;
-
-/// The promise that asks for rest during `time`.
-fn request(time: Duration) -> Duration {
-    REST + time
-}
-
-/// The promise that a message states, and the time to rest, if it states one too.
-pub(crate) fn split(promise: Duration) -> (Duration, Option<Duration>) {
-    match promise.checked_sub(REST) {
-        Some(rest) => (rest, Some(rest)),
-        None => (promise, None),
-    }
-}
-
-/// The answer of a follower that rests and has given this promise.
-fn agreed(promised: Duration) -> Duration {
-    REST + promised
-}
-
-/// What a leader believes of a follower's answer if it has asked for the promise `asked`, and perhaps for rest.
-pub(crate) fn believed(promised: Duration, asked: Duration) -> Duration {
-    match split(promised) {
-        (promised, Some(_)) => agreed(promised.min(asked)),
-        (promised, None) => promised.min(asked),
-    }
-}
 
 /// What a leader remembers of its rest. It belongs to the timing: whether a leader rests changes only when it sends heartbeats.
 #[derive(Clone, Debug)]
@@ -128,7 +99,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat that the engine orders.
     pub fn heartbeat_promise(&self) -> Duration {
         match (self.rest.asked, self.rest.time) {
-            (Some(_), Some(time)) => request(time),
+            (Some(_), Some(time)) => Promise::WithRest(time).encode(),
             _ => self.promise_asked(),
         }
     }
@@ -164,28 +135,31 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         rested
     }
 
-    /// A follower's part: agrees to rest if it has exactly the leader's log, which is committed. Returns the promise to state.
+    /// A follower's part: agrees to rest if it is `asked` to and has exactly the leader's log, which is committed. Returns the answer,
+    /// with the time that it has `promised`.
     pub(super) fn consider_rest(
         &mut self,
         now: Timestamp,
-        time: Option<Duration>,
+        asked: Promise,
         committed: Option<LogId<NID>>,
         promised: Duration,
-    ) -> Duration {
+    ) -> Promise {
         let last = self.state.log.last();
         let settled = committed.is_some()
             && committed == last
             && self.state.lane.durable() >= last.next_index()
             && self.state.lane.flushed() >= self.state.vote_io
             && self.state.installing.is_none();
-        let Some(time) = time.filter(|_| settled) else { return promised };
-        let time = time.min(LONGEST);
+        let time = match asked {
+            Promise::WithRest(time) if settled => time.min(LONGEST),
+            _ => return Promise::Plain(promised),
+        };
         self.state.rests = true;
         self.timing.rest_end = now + time;
         if self.is_voter() {
             self.timing.arm_first_election(&self.config, now + time);
         }
-        agreed(promised)
+        Promise::WithRest(promised)
     }
 
     /// Whether this node refuses its vote because it rests under another leader. That leader's own node may campaign: it does so
@@ -286,8 +260,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Notes whether a follower agrees to rest, and rests if enough of them do.
     pub(super) fn note_rest(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
         let (Some(asked), Some(time)) = (self.rest.asked, self.rest.time) else { return };
-        if !promised.is_some_and(|promised| promised.position >= asked && split(promised.within).1.is_some())
-        {
+        let agrees = |promised: Promised| matches!(Promise::decode(promised.within), Promise::WithRest(_));
+        if !promised.is_some_and(|promised| promised.position >= asked && agrees(promised)) {
             return;
         }
         self.rest.agreed.insert(from);

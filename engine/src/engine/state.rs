@@ -7,6 +7,7 @@ use litemap::LiteMap;
 
 use crate::log_ids::LogIds;
 use crate::log_lane::LogLane;
+use crate::promise::Promise;
 use crate::{
     ChangePrecondition, LogId, MembershipChange, Node, NodeId, SnapshotMeta, StoreId, StoredMembership, Vote,
 };
@@ -222,7 +223,7 @@ pub(crate) struct WaitingReply<NID> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum WaitingKind<NID> {
     Vote,
-    Heartbeat { position: u64, promised: Duration },
+    Heartbeat { position: u64, promised: Promise },
     Append { position: u64, matched: Option<LogId<NID>>, promised: Duration },
     Snapshot { position: u64, matched: LogId<NID> },
     Conflict { position: u64, hint: Option<LogId<NID>>, promised: Duration },

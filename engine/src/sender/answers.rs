@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sender, SnapshotStep};
-use crate::engine::rest;
+use crate::promise::Promise;
 use crate::{
     AppendReply, AppendResult, HeartbeatReply, LogIdOptionExt, NodeId, Replica, ReplyEffect, SnapshotReply,
     Timestamp, UntruthfulReply,
@@ -231,7 +231,8 @@ impl<NID: NodeId> Sender<NID> {
     /// promise more than it was asked for.
     fn confirm(&mut self, sent: u64, answered: u64, promised: Duration) {
         if sent == answered {
-            self.state.report.confirm(sent, rest::believed(promised, self.config.leadership.promise));
+            let believed = Promise::decode(promised).at_most(self.config.leadership.promise);
+            self.state.report.confirm(sent, believed.encode());
         }
     }
 
