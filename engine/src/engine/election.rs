@@ -8,6 +8,23 @@ use super::{Engine, NUMBER_MAX, is_believable};
 use crate::quorum::{self, VoteResult};
 use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Replica, Timestamp, Vote, VoteReply, VoteRequest};
 
+/// Which of the two rounds of an election a request belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Round {
+    /// Asks whether the vote would be granted, and changes nothing.
+    PreVote,
+    Vote,
+}
+
+/// What a voter answers a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VoteAnswer {
+    Granted,
+    Refused,
+    /// Refused, because the candidate is no longer a member.
+    Removed,
+}
+
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when this node has heard from no leader for an election timeout. Asks the other voters if it would win a
     /// campaign (pre-vote, thesis 9.6). Campaigns at once if it is the only voter or pre-vote is off.
@@ -21,7 +38,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Some(vote) = self.next_vote(now) else { return };
         self.state.role =
             Role::PreCandidate(PreCandidate { vote, answers: BTreeMap::from([(self.id(), true)]) });
-        self.send_vote_requests(vote, true, None);
+        self.send_vote_requests(vote, Round::PreVote, None);
     }
 
     /// Does now what this node would do after an election timeout. Only the waiting is left out: pre-vote, promises and
@@ -134,15 +151,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         candidate.asked = true;
         candidate.answers.insert(me, true);
         let deposes = candidate.deposes;
-        self.send_vote_requests(self.state.vote, false, deposes);
+        self.send_vote_requests(self.state.vote, Round::Vote, deposes);
         self.count_votes(now);
     }
 
-    fn send_vote_requests(&mut self, vote: Vote<NID>, pre_vote: bool, deposes: Option<Vote<NID>>) {
+    fn send_vote_requests(&mut self, vote: Vote<NID>, round: Round, deposes: Option<Vote<NID>>) {
         let request = VoteRequest {
             from: self.config.replica,
             admitted: self.admitted(),
-            pre_vote,
+            pre_vote: round == Round::PreVote,
             vote,
             last_log_id: self.state.log.last(),
             deposes,
@@ -175,6 +192,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// the same way, but changes nothing.
     pub fn handle_vote_request(&mut self, now: Timestamp, token: u64, request: VoteRequest<NID>) {
         self.enter("handle_vote_request");
+        let round = if request.pre_vote { Round::PreVote } else { Round::Vote };
         let known = self.is_initialized()
             && !self.contradicts(&request.from, request.admitted)
             && !self.state.set_back;
@@ -183,10 +201,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && request.vote.node_id == request.from.node_id
             && request.vote.node_id != self.id();
         if !known || !sound {
-            return self.send_vote_reply(token, request.pre_vote, false, false);
+            return self.send_vote_reply(token, round, VoteAnswer::Refused);
         }
         if self.has_removed(&request) {
-            return self.send_vote_reply(token, request.pre_vote, false, true);
+            return self.send_vote_reply(token, round, VoteAnswer::Removed);
         }
         // A leader at rest has asked nobody for a while. Its next heartbeat shows whether it still leads.
         self.wake(now);
@@ -197,7 +215,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if request.pre_vote {
             let granted = newer && !bound && request.last_log_id >= self.state.log.last();
-            return self.send_vote_reply(token, true, granted, false);
+            let answer = if granted { VoteAnswer::Granted } else { VoteAnswer::Refused };
+            return self.send_vote_reply(token, round, answer);
         }
         if request.vote == self.state.vote {
             // Granted before: the request was repeated.
@@ -205,7 +224,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if !newer || bound || request.last_log_id < self.state.log.last() {
             self.state.seen_term = self.state.seen_term.max(request.vote.term);
-            return self.send_vote_reply(token, false, false, false);
+            return self.send_vote_reply(token, round, VoteAnswer::Refused);
         }
         // If there is a promise, its leader has released this node from it.
         self.waive_promise();

@@ -4,12 +4,22 @@
 use std::time::Duration;
 
 use super::Engine;
+use super::election::{Round, VoteAnswer};
 use super::state::{WaitingKind, WaitingReply};
 use crate::promise::Promise;
 use crate::{
     AppendReply, AppendResult, Command, HeartbeatReply, LogIdOptionExt, Node, NodeId, Reply, SnapshotReply,
     VoteReply,
 };
+
+/// Why an answer waits no longer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitEnd {
+    /// Its write is durable.
+    Durable,
+    /// Another vote has come into force.
+    Withdrawn,
+}
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn respond(&mut self, token: u64, reply: Reply<NID>) {
@@ -20,7 +30,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn respond_when_durable(&mut self, io: u64, token: u64, kind: WaitingKind<NID>) {
         let waiting = WaitingReply { io, token, vote: self.state.vote, kind };
         if io <= self.state.lane.flushed() {
-            return self.send_reply(waiting, true);
+            return self.send_reply(waiting, WaitEnd::Durable);
         }
         let at = self.state.waiting_replies.partition_point(|earlier| earlier.io <= io);
         self.state.waiting_replies.insert(at, waiting);
@@ -31,7 +41,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let flushed = self.state.lane.flushed();
         while self.state.waiting_replies.front().is_some_and(|waiting| waiting.io <= flushed) {
             let waiting = self.state.waiting_replies.pop_front().expect("the queue is not empty");
-            self.send_reply(waiting, true);
+            self.send_reply(waiting, WaitEnd::Durable);
         }
     }
 
@@ -44,17 +54,20 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             if waiting.vote.same_candidate(&vote) || matches!(waiting.kind, WaitingKind::Initialize) {
                 self.state.waiting_replies.push_back(waiting);
             } else {
-                self.send_reply(waiting, false);
+                self.send_reply(waiting, WaitEnd::Withdrawn);
             }
         }
     }
 
-    fn send_reply(&mut self, waiting: WaitingReply<NID>, holds: bool) {
+    fn send_reply(&mut self, waiting: WaitingReply<NID>, end: WaitEnd) {
         let WaitingReply { token, kind, .. } = waiting;
         // The node may have learned since the request that it must take no part.
-        let holds = holds && !self.state.set_back;
+        let holds = end == WaitEnd::Durable && !self.state.set_back;
         match kind {
-            WaitingKind::Vote => self.send_vote_reply(token, false, holds, false),
+            WaitingKind::Vote => {
+                let answer = if holds { VoteAnswer::Granted } else { VoteAnswer::Refused };
+                self.send_vote_reply(token, Round::Vote, answer);
+            }
             WaitingKind::Heartbeat { position, promised } => {
                 self.send_heartbeat_reply(token, position, holds.then_some(promised));
             }
@@ -90,14 +103,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    pub(super) fn send_vote_reply(&mut self, token: u64, pre_vote: bool, granted: bool, removed: bool) {
+    pub(super) fn send_vote_reply(&mut self, token: u64, round: Round, answer: VoteAnswer) {
         let reply = VoteReply {
-            pre_vote,
+            pre_vote: round == Round::PreVote,
             from: self.config.replica,
             vote: self.state.vote,
-            granted,
+            granted: answer == VoteAnswer::Granted,
             last_log_id: self.state.log.last(),
-            removed,
+            removed: answer == VoteAnswer::Removed,
         };
         self.respond(token, Reply::Vote(reply));
     }
