@@ -2,7 +2,7 @@
 //! needs only some of these to commit and apply the write. A driver may leave the others in its queue until something else wakes it.
 
 use super::Engine;
-use super::state::Role;
+use super::state::{Leader, Role};
 use crate::{LogIdOptionExt, Node, NodeId};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
@@ -28,10 +28,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             || last == Some(leader.first_own)
             || last == stored.log_id
             || stored.membership.has_learner_to_promote()
-            || !leader.reads.is_empty()
+            || self.has_operation_under_way(leader)
+    }
+
+    /// Whether this leader has begun something other than a write that its followers' answers must complete: a read, a change of
+    /// members, the removal of a node, a transfer, or a renewal of its leadership.
+    pub(super) fn has_operation_under_way(&self, leader: &Leader<NID, N>) -> bool {
+        !leader.reads.is_empty()
             || leader.asked.is_some()
+            || leader.change.is_some()
+            || !self.timing.leader.leaving.is_empty()
             || leader.transfer.is_some()
             || leader.outvoted
-            || !self.timing.leader.leaving.is_empty()
     }
 }

@@ -290,13 +290,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && last >= Some(leader.first_own)
             && state.applied == last
             && state.lane.flushed() == state.lane.submitted()
-            && leader.reads.is_empty()
             && state.confirmed_reads.is_empty()
-            && leader.asked.is_none()
-            && leader.change.is_none()
-            && leader.transfer.is_none()
-            && !leader.outvoted
-            && self.timing.leader.leaving.is_empty()
+            && !self.has_operation_under_way(leader)
             && state.membership().membership.voters().len() == 1
             && leader.followers.values().all(|follower| !follower.reachable || follower.matched == last)
     }
