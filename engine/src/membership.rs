@@ -59,12 +59,12 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// The uniform membership at index 0, in which every given node votes. This entry has admitted all of them.
     pub fn new_initial(nodes: impl IntoIterator<Item = (NID, StoreId, N)>) -> Self {
         let admitted = LogId { leader_id: LeaderId::default(), index: 0 };
-        let nodes: BTreeMap<NID, Member<NID, N>> = nodes
-            .into_iter()
-            .map(|(id, store_id, node)| (id, Member { store_id, admitted, node, promote: false }))
-            .collect();
-        let voters: BTreeSet<NID> = nodes.keys().copied().collect();
-        Self(Arc::new(Members { remaining: voters.clone(), voters: vec![voters].into(), nodes }))
+        let (mut members, mut voters) = (BTreeMap::new(), BTreeSet::new());
+        for (id, store_id, node) in nodes {
+            members.insert(id, Member { store_id, admitted, node, promote: false });
+            voters.insert(id);
+        }
+        Self(Arc::new(Members { remaining: voters.clone(), voters: vec![voters].into(), nodes: members }))
     }
 
     /// A membership of the given voter sets and nodes, for tests and for tools that rebuild one.

@@ -152,7 +152,8 @@ where
     pub fn finished(&self) -> Option<Self> {
         let [_, new] = self.voters() else { return None };
         let stay = self.nodes().iter().filter(|(id, _)| self.remaining().contains(id));
-        let nodes: BTreeMap<_, _> = stay.map(|(id, member)| (*id, member.clone())).collect();
+        let mut nodes = BTreeMap::new();
+        nodes.extend(stay.map(|(id, member)| (*id, member.clone())));
         let remaining: Vec<NID> = nodes.keys().copied().collect();
         Some(Self::unchecked_of(vec![new.clone()], nodes, remaining).with_settings_of(self))
     }

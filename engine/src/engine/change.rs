@@ -172,8 +172,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if to > ClusterVersion::NEWEST {
             return Err(ChangeRefused::UnknownVersion { to });
         }
-        let behind: BTreeMap<_, _> =
-            others().map(|id| (*id, shown(id))).filter(|(_, shown)| *shown < Some(to)).collect();
+        let mut behind = BTreeMap::new();
+        behind.extend(others().map(|id| (*id, shown(id))).filter(|(_, shown)| *shown < Some(to)));
         if !behind.is_empty() {
             return Err(ChangeRefused::MembersBehind { to, behind });
         }
@@ -448,18 +448,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Ends the replication to removed nodes that have not acknowledged their removal in time.
     pub(super) fn expire_leaving(&mut self, now: Timestamp) {
-        let late: BTreeSet<NID> = self
-            .timing
-            .leader
-            .leaving
-            .iter()
-            .filter(|(_, deadline)| **deadline <= now)
-            .map(|(id, _)| *id)
-            .collect();
+        let leaving = &mut self.timing.leader.leaving;
+        let late: Vec<NID> =
+            leaving.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| *id).collect();
         if late.is_empty() {
             return;
         }
-        self.timing.leader.leaving.retain(|id, _| !late.contains(id));
+        leaving.retain(|id, _| !late.contains(id));
         let Role::Leader(leader) = &mut self.state.role else { return };
         let stop = late.iter().filter_map(|id| leader.followers.remove(id)).map(|follower| follower.session);
         let stop = stop.collect();

@@ -1,7 +1,5 @@
 //! `Timing`: the part of the engine's state that depends on the clock or on chance.
 
-use std::collections::BTreeMap;
-
 use litemap::LiteMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -89,7 +87,7 @@ pub(crate) struct LeaderTiming<NID> {
     /// When a change whose voters do not answer is refused.
     pub(crate) asked: Option<Timestamp>,
     /// When the replication to each removed node ends.
-    pub(crate) leaving: BTreeMap<NID, Timestamp>,
+    pub(crate) leaving: LiteMap<NID, Timestamp>,
 
     // The other times need no timer.
     /// When this leadership began.
