@@ -1,7 +1,8 @@
 //! The clock of a node, and the way in which it starts tasks. A simulation can replace both.
 
 use std::any::Any;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -108,13 +109,23 @@ impl Env {
         duration: Duration,
         future: impl Future<Output = T>,
     ) -> Result<T, Elapsed> {
-        let sleep = self.sleep(duration);
-        tokio::select! {
-            biased;
-            result = future => Ok(result),
-            () = sleep => Err(Elapsed),
-        }
+        let mut sleep = self.sleep(duration);
+        let mut future = pin!(future);
+        // Not `select!`: this is compiled for each caller's future, and the macro is several times as much code.
+        poll_fn(|context| {
+            ready!(poll_budget(context));
+            match future.as_mut().poll(context) {
+                Poll::Ready(result) => Poll::Ready(Ok(result)),
+                Poll::Pending => sleep.as_mut().poll(context).map(|()| Err(Elapsed)),
+            }
+        })
+        .await
     }
+}
+
+/// Pending if the task has used up its tokio budget and must let others run. Takes nothing from the budget.
+fn poll_budget(context: &mut Context<'_>) -> Poll<()> {
+    coop::poll_proceed(context).map(drop)
 }
 
 /// One timer for a task that has many deadlines and also waits for other events.
@@ -196,11 +207,33 @@ impl Spawn for Tokio {
 mod tests {
     #![allow(clippy::disallowed_methods)] // The time of this test is virtual.
 
-    use std::future::poll_fn;
-
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_elapses_only_if_the_future_is_not_ready_by_then() {
+        let (env, limit) = (Env::tokio(), Duration::from_millis(10));
+        assert_eq!(env.timeout(Duration::ZERO, async { 7 }).await, Ok(7));
+        assert_eq!(env.timeout(limit, env.sleep(limit)).await, Ok(()));
+        let begin = env.now();
+        assert_eq!(env.timeout(limit, env.sleep(2 * limit)).await, Err(Elapsed));
+        assert_eq!(env.now(), begin + limit);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_takes_nothing_of_the_tasks_budget_and_yields_when_that_is_used_up() {
+        let env = Env::tokio();
+        let is_ready = || env.timeout(Duration::from_secs(1), async {}).now_or_never().is_some();
+        let task = poll_fn(|context| {
+            assert!((0..1_000).all(|_| is_ready()));
+            while let Poll::Ready(busy) = coop::poll_proceed(context) {
+                busy.made_progress();
+            }
+            Poll::Ready(is_ready())
+        });
+        assert!(!task.await);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_alarm_rings_at_the_nearest_deadline_also_if_it_was_not_asked_when_it_was_due() {

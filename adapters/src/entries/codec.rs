@@ -78,9 +78,19 @@ pub fn encode_value<T: Serialize>(value: &T) -> Vec<u8> {
 pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
-        Ok((_, left)) => Err(format!("{} bytes are left over", left.len())),
-        Err(error) => Err(error.to_string()),
+        Ok((_, left)) => Err(left_over(left)),
+        Err(error) => Err(error_text(error)),
     }
+}
+
+// These two are not generic, so they are compiled once and not for each type that is decoded.
+
+fn left_over(bytes: &[u8]) -> String {
+    format!("{} bytes are left over", bytes.len())
+}
+
+fn error_text(error: postcard::Error) -> String {
+    error.to_string()
 }
 
 /// The encoded entries, the offset at which each begins, and the offset at which the last one ends. This is fastest if they
@@ -122,14 +132,7 @@ pub(crate) fn decode_entries<C: RaftTypeConfig>(
     let mut rest = bytes;
     while !rest.is_empty() {
         let (body, next) = split_entry(rest)?;
-        let entry = match postcard::take_from_bytes::<Entry<C>>(body) {
-            Ok((entry, [])) => entry,
-            Ok((_, left)) => {
-                return Err(not_decoded::<C>(body, format!("{} bytes are left over", left.len())));
-            }
-            Err(error) => return Err(not_decoded::<C>(body, error.to_string())),
-        };
-        entries.push(entry);
+        entries.push(decode_value(body).map_err(|cause| not_decoded::<C>(body, cause))?);
         offsets.push(bytes.len() - next.len());
         rest = next;
     }
