@@ -18,12 +18,12 @@ use futures::future::BoxFuture;
 use openraft_adapters::engine::{AppendReply, HeartbeatReply, LeaderNews, Sender, Timestamp};
 use openraft_adapters::{
     Alarm, AppendStream, NetworkError, RaftTypeConfig, SendSnapshot, Snapshot, SnapshotReplyOf, StorageError,
-    panic_text,
 };
 use tokio::task::coop;
 
 use crate::fetch::{FetchError, Fetched, Source};
 use crate::signals::{Signals, take_flag};
+use crate::task_log::TaskLog;
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
 
 /// The task takes at most this many events in one turn. So a busy stream does not delay sending and reporting.
@@ -75,7 +75,7 @@ async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     let (session, target) = (context.session, context.target);
     let task = AssertUnwindSafe(async move { state.run().await });
     if let Err(panic) = task.catch_unwind().await {
-        tracing::error!(session, %target, panic = panic_text(&*panic), "replication has panicked and is restarted");
+        TaskLog { session, target: &target }.panicked(&*panic);
         env.sleep(PANIC_PAUSE).await;
         if outbox.put(ReplicationUpdate { ended: true, ..ReplicationUpdate::new(session, target) }) {
             wake();
@@ -155,6 +155,10 @@ impl<C: RaftTypeConfig> LineRate<C> {
             gave_up: false,
             ctx,
         }
+    }
+
+    pub(crate) fn task_log(&self) -> TaskLog<'_> {
+        TaskLog { session: self.ctx.session, target: &self.ctx.target }
     }
 
     async fn run(&mut self) {

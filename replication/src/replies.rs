@@ -74,26 +74,17 @@ impl<C: RaftTypeConfig> LineRate<C> {
             Ok(Fetched::ProbeAt { next }) => self.sender.probe_at(next),
             Ok(Fetched::Compacted { first }) => {
                 if !self.sender.on_compacted(now, first) {
-                    tracing::error!(
-                        session = self.ctx.session, target = %self.ctx.target, first,
-                        next = self.sender.progress().next(), "the last purged log id is not known; tries again later"
-                    );
+                    self.task_log().purged_id_unknown(first, self.sender.progress().next());
                 }
             }
             Err(FetchError::Storage(error)) => {
-                tracing::error!(
-                    session = self.ctx.session, target = %self.ctx.target, %error,
-                    "the log cannot be read for a follower; tries again later"
-                );
+                self.task_log().read_failed(&error);
                 // A single failure may be temporary. The core is told after the second one in a row.
                 self.unreadable = failed_before;
                 self.sender.on_read_failed(now);
             }
             Err(error @ FetchError::NotOurs(_)) => {
-                tracing::error!(
-                    session = self.ctx.session, target = %self.ctx.target, vote = %self.ctx.vote, %error,
-                    "replication to this follower ends: the log has entries that may not be sent under this vote"
-                );
+                self.task_log().foreign_entries(&self.ctx.vote, &error);
                 (self.gave_up, self.ended) = (true, true);
             }
         }
@@ -124,10 +115,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             }
         };
         if let Err(reason) = result {
-            tracing::warn!(
-                session = self.ctx.session, target = %self.ctx.target, reason,
-                "a snapshot was not sent; tries again later"
-            );
+            self.task_log().snapshot_not_sent(&reason);
         }
     }
 
@@ -138,10 +126,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
                 NetworkError::Refused { target: self.ctx.target.to_string(), reason: error.to_string() }
             }
             Disbelieved::Untruthful(error) => {
-                tracing::error!(
-                    session = self.ctx.session, target = %self.ctx.target, %error,
-                    "a follower gave an impossible answer; probing its log again"
-                );
+                self.task_log().impossible_answer(&error);
                 NetworkError::unreachable_because(self.ctx.target, error)
             }
         }
@@ -149,13 +134,13 @@ impl<C: RaftTypeConfig> LineRate<C> {
 
     fn on_reached(&mut self) {
         if !std::mem::replace(&mut self.reachable, true) {
-            tracing::info!(session = self.ctx.session, target = %self.ctx.target, "the follower answers again");
+            self.task_log().reachable_again();
         }
     }
 
     pub(crate) fn on_unreachable(&mut self, error: &NetworkError) {
         if std::mem::replace(&mut self.reachable, false) {
-            tracing::warn!(session = self.ctx.session, target = %self.ctx.target, %error, "the follower does not answer");
+            self.task_log().unreachable(error);
         }
     }
 }

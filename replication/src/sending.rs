@@ -77,10 +77,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         now: Timestamp,
     ) -> Result<(), String> {
         let header = self.sender.snapshot(now, snapshot.meta).map_err(|error| error.to_string())?;
-        tracing::info!(
-            session = self.ctx.session, target = %self.ctx.target, snapshot = header.meta.snapshot_id,
-            log_id = ?header.meta.last_log_id, "sends a snapshot: the log no longer holds what the follower lacks"
-        );
+        self.task_log().sends_snapshot(&header.meta.snapshot_id, &header.meta.last_log_id);
         let source = Box::new(Watched { source: snapshot.source, signals: self.signals.clone() });
         self.snapshot = Some(Box::pin(send(header, source).map(SnapshotStep::Answered)));
         Ok(())
