@@ -59,7 +59,7 @@ impl LogLane {
     }
 
     /// Renumbers the writes, beginning at the last durable one. Returns the old number of that write.
-    pub(crate) fn count_anew(&mut self) -> u64 {
+    pub(crate) fn renumber(&mut self) -> u64 {
         self.submitted -= self.flushed;
         std::mem::take(&mut self.flushed)
     }
@@ -123,7 +123,7 @@ mod tests {
         one.submit(5);
         other.submit(5);
         assert_ne!(one, other);
-        assert_eq!((one.count_anew(), other.count_anew()), (3, 1));
+        assert_eq!((one.renumber(), other.renumber()), (3, 1));
         assert_eq!(one, other);
         assert_eq!((one.flushed(), one.submitted()), (0, 1));
     }

@@ -43,19 +43,19 @@ pub(crate) enum FetchError {
 }
 
 /// Where entries are read. None of them may have a leader id greater than `leader_id`.
-pub(crate) struct Source<C: RaftTypeConfig> {
+pub(crate) struct LogSource<C: RaftTypeConfig> {
     pub(crate) tail: Arc<dyn TailReader<C>>,
     pub(crate) log: Arc<dyn RaftLogReader<C>>,
     pub(crate) leader_id: LeaderId<C::NodeId>,
 }
 
-impl<C: RaftTypeConfig> Clone for Source<C> {
+impl<C: RaftTypeConfig> Clone for LogSource<C> {
     fn clone(&self) -> Self {
         Self { tail: self.tail.clone(), log: self.log.clone(), leader_id: self.leader_id }
     }
 }
 
-impl<C: RaftTypeConfig> Source<C> {
+impl<C: RaftTypeConfig> LogSource<C> {
     /// Builds the planned message, if everything for it is in memory.
     pub(crate) fn load_now(&self, plan: &AppendPlan<C::NodeId>) -> Option<Result<Load<C>, FetchError>> {
         let prev = match plan.prev_log_id {
@@ -74,11 +74,11 @@ impl<C: RaftTypeConfig> Source<C> {
             None => match self.read_log_id(plan.entries.start - 1).await {
                 Ok(prev) => Some(prev),
                 // The entry was purged. If it is the last purged one, its id is still in memory.
-                Err(Unread::Compacted { first }) => match self.prev_in_memory(plan.entries.start) {
+                Err(LogIdReadError::Compacted { first }) => match self.prev_in_memory(plan.entries.start) {
                     Some(prev) => prev,
                     None => return Ok(Fetched::Compacted { first }),
                 },
-                Err(Unread::Failed(error)) => return Err(error),
+                Err(LogIdReadError::Failed(error)) => return Err(error),
             },
         };
         let entries = match self.entries_in_memory(&plan) {
@@ -121,8 +121,8 @@ impl<C: RaftTypeConfig> Source<C> {
             };
             let low_enough = match found {
                 Ok(id) => Some(id.leader_id) <= limit,
-                Err(Unread::Compacted { .. }) => true,
-                Err(Unread::Failed(error)) => return Err(error),
+                Err(LogIdReadError::Compacted { .. }) => true,
+                Err(LogIdReadError::Failed(error)) => return Err(error),
             };
             if low_enough {
                 low = middle + 1;
@@ -148,16 +148,18 @@ impl<C: RaftTypeConfig> Source<C> {
         self.tail.read(plan.entries.clone(), plan.max_bytes)
     }
 
-    async fn read_log_id(&self, index: u64) -> Result<LogIdOf<C>, Unread> {
+    async fn read_log_id(&self, index: u64) -> Result<LogIdOf<C>, LogIdReadError> {
         match self.log.read(index..index + 1, 1).await {
             Ok(entries) => match entries.first_log_id() {
                 Some(id) if id.index == index => Ok(id),
-                found => Err(Unread::Failed(FetchError::NotOurs(format!("{found:?} at index {index}")))),
+                found => {
+                    Err(LogIdReadError::Failed(FetchError::NotOurs(format!("{found:?} at index {index}"))))
+                }
             },
-            Err(ReadError::Compacted { first, .. }) => Err(Unread::Compacted { first }),
-            Err(ReadError::Storage(error)) => Err(Unread::Failed(error.into())),
+            Err(ReadError::Compacted { first, .. }) => Err(LogIdReadError::Compacted { first }),
+            Err(ReadError::Storage(error)) => Err(LogIdReadError::Failed(error.into())),
             // See `load`.
-            Err(error) => Err(Unread::Failed(StorageError::new("reading the log", &error).into())),
+            Err(error) => Err(LogIdReadError::Failed(StorageError::new("reading the log", &error).into())),
         }
     }
 
@@ -208,7 +210,8 @@ impl<C: RaftTypeConfig> Source<C> {
     }
 }
 
-enum Unread {
+/// Why the log id of an entry was not read.
+enum LogIdReadError {
     Compacted { first: u64 },
     Failed(FetchError),
 }

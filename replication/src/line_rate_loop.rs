@@ -21,7 +21,7 @@ use openraft_adapters::{
 };
 use tokio::task::coop;
 
-use crate::fetch::{FetchError, Fetched, Source};
+use crate::fetch::{FetchError, Fetched, LogSource};
 use crate::signals::{Signals, take_flag};
 use crate::task_log::TaskLog;
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
@@ -86,7 +86,7 @@ async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
 /// The task's state.
 pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) ctx: ReplicationContext<C>,
-    pub(crate) source: Source<C>,
+    pub(crate) source: LogSource<C>,
     pub(crate) signals: Arc<Signals>,
     pub(crate) sender: Sender<C::NodeId>,
     /// The stream of appends. It is opened when there is something to send, and dropped when it breaks.
@@ -139,7 +139,11 @@ impl<C: RaftTypeConfig> LineRate<C> {
     fn new(ctx: ReplicationContext<C>, sender: Sender<C::NodeId>, signals: Arc<Signals>) -> Self {
         Self {
             signals,
-            source: Source { tail: ctx.tail.clone(), log: ctx.log.clone(), leader_id: ctx.vote.leader_id() },
+            source: LogSource {
+                tail: ctx.tail.clone(),
+                log: ctx.log.clone(),
+                leader_id: ctx.vote.leader_id(),
+            },
             reachable: sender.report().reachable,
             sender,
             stream: None,

@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
     ) -> Result<(), String> {
         let header = self.sender.snapshot(now, snapshot.meta).map_err(|error| error.to_string())?;
         self.task_log().sends_snapshot(&header.meta.snapshot_id, &header.meta.last_log_id);
-        let source = Box::new(Watched { source: snapshot.source, signals: self.signals.clone() });
+        let source = Box::new(ReportingSource { source: snapshot.source, signals: self.signals.clone() });
         self.snapshot = Some(Box::pin(send(header, source).map(SnapshotStep::Answered)));
         Ok(())
     }
@@ -86,13 +86,13 @@ impl<C: RaftTypeConfig> LineRate<C> {
 
 /// The content of a snapshot. It notes each read, because the network reads the next piece only after it has sent those
 /// before.
-struct Watched {
+struct ReportingSource {
     source: Box<dyn SnapshotSource>,
     signals: Arc<Signals>,
 }
 
 #[async_trait]
-impl SnapshotSource for Watched {
+impl SnapshotSource for ReportingSource {
     fn len(&self) -> u64 {
         self.source.len()
     }

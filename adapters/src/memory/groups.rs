@@ -11,9 +11,9 @@ use crate::{GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotSto
 
 /// The stores of all groups of one node. It is cheap to clone, and all clones are the same stores. They survive when the
 /// node ends.
-pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<Kept<C>>>);
+pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 
-struct Kept<C: RaftTypeConfig> {
+struct GroupStores<C: RaftTypeConfig> {
     /// The last number that was drawn.
     drawn: u128,
     /// It stays empty. The disks of all groups share its mark that the node was set back.
@@ -45,8 +45,9 @@ impl<C: RaftTypeConfig> MemGroups<C> {
     /// Stores without a group. Give each node another `seed`: the ids of its replicas begin with it.
     pub fn new(seed: u64) -> Self {
         let (records, stores, old_logs) = Default::default();
-        let kept = Kept { drawn: u128::from(seed) << 64, marked: MemDisk::new(), records, stores, old_logs };
-        Self(Arc::new(Mutex::new(kept)))
+        let groups =
+            GroupStores { drawn: u128::from(seed) << 64, marked: MemDisk::new(), records, stores, old_logs };
+        Self(Arc::new(Mutex::new(groups)))
     }
 
     /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open) takes.
@@ -64,12 +65,12 @@ impl<C: RaftTypeConfig> MemGroups<C> {
         self.lock().marked.set_back();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept<C>> {
+    fn lock(&self) -> MutexGuard<'_, GroupStores<C>> {
         self.0.lock().expect("no code panics while it holds the groups")
     }
 
     fn of_group(&self, group: u64) -> (MemDisk<C>, MemSnapshots<C>) {
-        let Kept { marked, stores, .. } = &mut *self.lock();
+        let GroupStores { marked, stores, .. } = &mut *self.lock();
         stores.entry(group).or_insert_with(|| (marked.another_group(), MemSnapshots::default())).clone()
     }
 }
@@ -90,9 +91,9 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
     }
 
     fn draw(&self) -> Result<u128, StorageError> {
-        let mut kept = self.lock();
-        kept.drawn += 1;
-        Ok(kept.drawn)
+        let mut groups = self.lock();
+        groups.drawn += 1;
+        Ok(groups.drawn)
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {
@@ -117,8 +118,8 @@ impl<C: RaftTypeConfig> GroupStore<C> for MemGroups<C> {
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
-        let kept = self.lock();
-        Ok(kept
+        let groups = self.lock();
+        Ok(groups
             .stores
             .iter()
             .filter(|(_, (disk, _))| disk.log_bytes() > 0)

@@ -52,20 +52,20 @@ pub(super) async fn deliver_late<T: Send + 'static>(
     delay: Duration,
     delivery: impl Future<Output = Option<T>> + Send + 'static,
 ) -> Option<T> {
-    let (mut tell, told) = oneshot::channel();
+    let (mut answer_tx, answer_rx) = oneshot::channel();
     let arrival = env.sleep(delay);
     env.spawn("mem-message", async move {
         arrival.await;
         match delivery.await {
             // The sender may no longer wait.
-            Some(answer) => drop(tell.send(answer)),
-            None => tell.closed().await,
+            Some(answer) => drop(answer_tx.send(answer)),
+            None => answer_tx.closed().await,
         }
     });
-    told.await.ok()
+    answer_rx.await.ok()
 }
 
-type Answer<T> = Result<T, ServerError>;
+type ServerResult<T> = Result<T, ServerError>;
 
 impl<C: RaftTypeConfig> MemNetwork<C> {
     /// The error that the caller gets for an error of the server.
@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         &self,
         kind: MessageKind,
         within: Duration,
-        deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, Answer<T>> + Send + 'static,
+        deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, ServerResult<T>> + Send + 'static,
     ) -> Result<T, NetworkError> {
         let exchange = async {
             let answer = match self.shared.way(self.from, self.to, self.group) {
@@ -115,8 +115,8 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
     async fn deliver_with_faults<T: Send + 'static>(
         &self,
         kind: MessageKind,
-        deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, Answer<T>> + Send + 'static,
-    ) -> Result<Answer<T>, NetworkError> {
+        deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, ServerResult<T>> + Send + 'static,
+    ) -> Result<ServerResult<T>, NetworkError> {
         let delay = match self.fate(kind, false) {
             Fate::Deliver => Duration::ZERO,
             Fate::Delay(delay) => delay,
@@ -145,15 +145,15 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         step: impl Future<Output = Result<T, NetworkError>> + Send,
     ) -> Result<T, NetworkError> {
         let exchange = async {
-            self.travel(false).await?;
+            self.apply_snapshot_faults(false).await?;
             let result = step.await?;
-            self.travel(true).await?;
+            self.apply_snapshot_faults(true).await?;
             Ok(result)
         };
         self.env.timeout(within, exchange).await.unwrap_or_else(|_| Err(self.timeout(within)))
     }
 
-    async fn travel(&self, reply: bool) -> Result<(), NetworkError> {
+    async fn apply_snapshot_faults(&self, reply: bool) -> Result<(), NetworkError> {
         if self.shared.server(self.to, self.group).is_none() {
             return Err(gone(self.to));
         }

@@ -84,7 +84,7 @@ struct Disk<C: RaftTypeConfig> {
     log: Log<C>,
     /// The committed log id, which is written together with the next write.
     hint: Option<LogIdOf<C>>,
-    held: Option<Held<C>>,
+    held: Option<HeldWrites<C>>,
     /// The error of every write until the disk is opened again.
     failed: Option<StorageError>,
     /// The error of every read until the disk is opened again.
@@ -124,7 +124,7 @@ impl Damage {
 
 /// What a held disk also needs: the durable state, and the writes that are not durable yet. Together they result in
 /// `Disk::log`.
-struct Held<C: RaftTypeConfig> {
+struct HeldWrites<C: RaftTypeConfig> {
     durable: Log<C>,
     unflushed: VecDeque<Unflushed<C>>,
 }
@@ -135,7 +135,7 @@ struct Unflushed<C: RaftTypeConfig> {
     flushed: IoFlushed,
 }
 
-impl<C: RaftTypeConfig> Held<C> {
+impl<C: RaftTypeConfig> HeldWrites<C> {
     /// Makes the oldest `count` writes durable. Returns their completions in order.
     fn flush(&mut self, count: usize, damage: &mut Damage) -> Vec<IoFlushed> {
         let count = count.min(self.unflushed.len());
@@ -176,10 +176,10 @@ impl<C: RaftTypeConfig> MemDisk<C> {
 
     /// An empty disk on which writes wait for [`flush`](MemDisk::flush).
     pub fn held() -> Self {
-        Self::with(Some(Held { durable: Log::default(), unflushed: VecDeque::new() }), Arc::default())
+        Self::with(Some(HeldWrites { durable: Log::default(), unflushed: VecDeque::new() }), Arc::default())
     }
 
-    fn with(held: Option<Held<C>>, set_back: Arc<AtomicBool>) -> Self {
+    fn with(held: Option<HeldWrites<C>>, set_back: Arc<AtomicBool>) -> Self {
         let (log, damage) = (Log::default(), Damage::default());
         let disk = Disk { life: 0, log, hint: None, held, failed: None, unreadable: None, damage };
         Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), set_back }) }

@@ -47,13 +47,13 @@ pub(super) struct RouterState<C: RaftTypeConfig> {
 }
 
 /// A node, and who answers requests about its groups.
-type Desk<C> = (<C as RaftTypeConfig>::NodeId, Arc<dyn GroupServer<C>>);
+type NodeAndGroupServer<C> = (<C as RaftTypeConfig>::NodeId, Arc<dyn GroupServer<C>>);
 
 struct Topology<C: RaftTypeConfig> {
     /// The replicas, by node and group.
     servers: BTreeMap<(C::NodeId, u64), Arc<dyn RaftServer<C>>>,
     /// Who answers requests about groups, by address.
-    group_servers: BTreeMap<C::Node, Desk<C>>,
+    group_servers: BTreeMap<C::Node, NodeAndGroupServer<C>>,
     /// Pairs of sender and receiver between which all messages are lost.
     cuts: BTreeSet<(C::NodeId, C::NodeId)>,
     faults: Option<Box<dyn Faults<C::NodeId>>>,

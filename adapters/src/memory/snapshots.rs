@@ -14,10 +14,10 @@ use crate::{
 /// The current snapshot of one node, and one that was received but is not installed yet. It is cheap to clone, and all
 /// clones contain the same snapshots.
 pub struct MemSnapshots<C: RaftTypeConfig> {
-    kept: Arc<Mutex<Kept<C>>>,
+    kept: Arc<Mutex<StoredSnapshots<C>>>,
 }
 
-struct Kept<C: RaftTypeConfig> {
+struct StoredSnapshots<C: RaftTypeConfig> {
     current: Option<Arc<MemSnapshot<C>>>,
     /// A received snapshot whose sink has finished. It waits to be installed.
     received: Option<MemSnapshot<C>>,
@@ -69,7 +69,7 @@ impl<C: RaftTypeConfig> fmt::Debug for MemSnapshots<C> {
 impl<C: RaftTypeConfig> MemSnapshots<C> {
     /// Without any snapshot.
     pub fn new() -> Self {
-        Self { kept: Arc::new(Mutex::new(Kept { current: None, received: None, built: 0 })) }
+        Self { kept: Arc::new(Mutex::new(StoredSnapshots { current: None, received: None, built: 0 })) }
     }
 
     /// Damages the content of the current snapshot: it cannot be read any more. Returns whether there was one.
@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
         self.lock().current.as_ref().map(|current| current.meta.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept<C>> {
+    fn lock(&self) -> MutexGuard<'_, StoredSnapshots<C>> {
         self.kept.lock().expect("no code panics while it holds the snapshots")
     }
 
@@ -130,7 +130,7 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Kept<C> {
+impl<C: RaftTypeConfig> StoredSnapshots<C> {
     fn keep_built(&mut self, built: MemSnapshot<C>) {
         let further = |current: &Arc<MemSnapshot<C>>| current.meta.last_log_id <= built.meta.last_log_id;
         if self.current.as_ref().is_none_or(further) {

@@ -55,7 +55,7 @@ pub(super) struct OpenStream<C: RaftTypeConfig> {
     /// The receiver. `None` when the connection was cut: then all later messages are lost.
     server: Option<Arc<dyn RaftServer<C>>>,
     /// Whether the connection back to the sender was cut: then no reply arrives any more.
-    deaf: bool,
+    replies_lost: bool,
     in_flight: VecDeque<InFlight<C>>,
     oldest: OldestDeadline,
     broken: Option<NetworkError>,
@@ -68,17 +68,18 @@ impl<C: RaftTypeConfig> OpenStream<C> {
         version: u64,
         server: Option<Arc<dyn RaftServer<C>>>,
     ) -> Self {
-        let deaf = link.shared.is_cut(link.to, link.from);
+        let replies_lost = link.shared.is_cut(link.to, link.from);
         let oldest = OldestDeadline::default();
         let in_flight = VecDeque::new();
-        let mut stream = Self { link, within, version, server, deaf, in_flight, oldest, broken: None };
+        let mut stream =
+            Self { link, within, version, server, replies_lost, in_flight, oldest, broken: None };
         if stream.server.is_none() {
-            stream.look_again();
+            stream.follow_topology();
         }
         stream
     }
 
-    fn look_again(&mut self) {
+    fn follow_topology(&mut self) {
         let (from, to) = (self.link.from, self.link.to);
         self.version = self.link.shared.version();
         match (self.link.shared.way(from, to, self.link.group), &self.server) {
@@ -94,14 +95,14 @@ impl<C: RaftTypeConfig> OpenStream<C> {
         }
         if self.link.shared.is_cut(to, from) {
             // Replies that have not arrived yet are lost, and so are all later ones.
-            self.deaf = true;
+            self.replies_lost = true;
             self.in_flight.iter_mut().for_each(|message| message.reply = None);
         }
     }
 
     fn check(&mut self) -> Result<(), NetworkError> {
         if self.version != self.link.shared.version() {
-            self.look_again();
+            self.follow_topology();
         }
         self.broken.clone().map_or(Ok(()), Err)
     }
@@ -125,7 +126,8 @@ impl<C: RaftTypeConfig> OpenStream<C> {
 impl<C: RaftTypeConfig> AppendStream<C> for OpenStream<C> {
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
         self.check()?;
-        let reply = self.server.as_ref().map(|server| server.append_entries(request)).filter(|_| !self.deaf);
+        let reply =
+            self.server.as_ref().map(|server| server.append_entries(request)).filter(|_| !self.replies_lost);
         self.in_flight.push_back(InFlight { deadline: self.link.env.now() + self.within, reply });
         Ok(())
     }
@@ -162,8 +164,7 @@ impl<C: RaftTypeConfig> FaultyStream<C> {
     pub(super) fn new(link: MemNetwork<C>, within: Duration, version: u64) -> Self {
         let (requests, queue) = mpsc::unbounded_channel();
         let (deliveries, delivered) = mpsc::unbounded_channel();
-        let carrier = link.clone();
-        link.env.spawn("mem-stream", carry(carrier, queue, deliveries));
+        link.env.spawn("mem-stream", deliver_in_order(link.clone(), queue, deliveries));
         Self {
             link,
             within,
@@ -210,7 +211,7 @@ impl<C: RaftTypeConfig> FaultyStream<C> {
 
 /// Delivers the requests of one stream, each when it is due, and in order. Continues after the stream was dropped until
 /// all requests are delivered: a message may arrive after the sender has given up.
-async fn carry<C: RaftTypeConfig>(
+async fn deliver_in_order<C: RaftTypeConfig>(
     link: MemNetwork<C>,
     mut queue: mpsc::UnboundedReceiver<(Timestamp, AppendEntriesRequest<C>)>,
     deliveries: mpsc::UnboundedSender<BoxFuture<'static, Result<ReplyOf<C>, NetworkError>>>,

@@ -137,9 +137,9 @@ fn ended() -> StorageError {
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogStorage<C> for Durable<C> {
     async fn log_state(&self) -> Result<LogState<C>, StorageError> {
-        let (tell, told) = oneshot::channel();
-        self.submit(Request::State(tell));
-        told.await.unwrap_or_else(|_| Err(ended()))
+        let (answer_tx, answer_rx) = oneshot::channel();
+        self.submit(Request::State(answer_tx));
+        answer_rx.await.unwrap_or_else(|_| Err(ended()))
     }
 
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
@@ -174,9 +174,9 @@ struct Reader<C: RaftTypeConfig> {
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError> {
-        let (tell, told) = oneshot::channel();
-        let _ = self.requests.send(Request::Read(indexes, max_bytes, tell));
-        told.await.unwrap_or_else(|_| Err(ended().into()))
+        let (answer_tx, answer_rx) = oneshot::channel();
+        let _ = self.requests.send(Request::Read(indexes, max_bytes, answer_tx));
+        answer_rx.await.unwrap_or_else(|_| Err(ended().into()))
     }
 }
 
@@ -196,11 +196,11 @@ impl<C: RaftTypeConfig, S: SimpleLogStore<C>> Task<C, S> {
     async fn run(mut self) {
         while let Some(request) = self.next().await {
             match request {
-                Request::State(tell) => {
-                    let _ = tell.send(self.store.log_state().await);
+                Request::State(answer_tx) => {
+                    let _ = answer_tx.send(self.store.log_state().await);
                 }
-                Request::Read(indexes, max_bytes, tell) => {
-                    let _ = tell.send(self.read(indexes, max_bytes).await);
+                Request::Read(indexes, max_bytes, answer_tx) => {
+                    let _ = answer_tx.send(self.read(indexes, max_bytes).await);
                 }
                 Request::Append(entries, flushed) => self.append(entries, flushed).await,
                 Request::Write(write, flushed) => {

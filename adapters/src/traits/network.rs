@@ -330,7 +330,7 @@ pub trait AppendStream<C: RaftTypeConfig>: Send + 'static {
     }
 }
 
-type Call<C> = Arc<
+type AppendCall<C> = Arc<
     dyn Fn(
             AppendEntriesRequest<C>,
         ) -> BoxFuture<'static, Result<AppendReply<<C as RaftTypeConfig>::NodeId>, NetworkError>>
@@ -340,7 +340,7 @@ type Call<C> = Arc<
 
 /// An append stream that uses single calls, one at a time.
 struct OneByOne<C: RaftTypeConfig> {
-    network: Call<C>,
+    network: AppendCall<C>,
     queue: VecDeque<AppendEntriesRequest<C>>,
     current: Option<BoxFuture<'static, Result<AppendReply<C::NodeId>, NetworkError>>>,
 }

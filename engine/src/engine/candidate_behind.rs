@@ -6,17 +6,17 @@
 //! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up, unless it is
 //!   [avoided](Engine::avoid_as_leaders).
 //!
-//! A third rule keeps such a candidate from preventing all elections: see [`Engine::outrun`].
+//! A third rule keeps such a candidate from preventing all elections: see [`Engine::skip_terms`].
 
 use super::state::Role;
 use super::{Engine, NUMBER_MAX};
 use crate::quorum::{self, VoteResult};
 use crate::{Node, NodeId, Timestamp, VoteReply};
 
-/// After this many terms without a new entry, a candidate that is behind is [outrun](Engine::outrun).
-const TERMS_IN_VAIN: u64 = 4;
-/// By more terms than it can begin during one election timeout of another node.
-const HEAD_START: u64 = 8;
+/// After this many terms without a new entry, this node [skips terms](Engine::skip_terms) to get ahead of a candidate that is behind.
+const TERMS_WITHOUT_ENTRY: u64 = 4;
+/// More terms than that candidate can begin during one election timeout of another node.
+const TERMS_SKIPPED: u64 = 8;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called when `candidate` asks for a vote, and its log is behind this one.
@@ -40,14 +40,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Called with each answer to a vote request. A candidate without pre-vote raises its term at each timeout. If its log is
     /// so far behind that it does not know this node as a voter, this node learns each term only from a refusal, and would
     /// ask for the next one too late, for ever. So its next campaign leaves out some terms.
-    pub(super) fn outrun(&mut self, voter: &VoteReply<NID>) {
+    pub(super) fn skip_terms(&mut self, voter: &VoteReply<NID>) {
         // A campaign that a leader wants is repeated without a timeout.
         let is_wanted = matches!(&self.state.role, Role::Candidate(candidate) if candidate.deposes.is_some());
         let Some(last) = self.state.log.last().filter(|_| !is_wanted) else { return };
         let campaigns = !voter.vote.committed && voter.vote.node_id == voter.from.node_id;
-        let in_vain = voter.vote.term.saturating_sub(last.leader_id.term) >= TERMS_IN_VAIN;
-        if campaigns && in_vain && !voter.granted && voter.last_log_id < Some(last) {
-            self.state.seen_term = self.state.seen_term.max((voter.vote.term + HEAD_START).min(NUMBER_MAX));
+        let has_failed_often = voter.vote.term.saturating_sub(last.leader_id.term) >= TERMS_WITHOUT_ENTRY;
+        if campaigns && has_failed_often && !voter.granted && voter.last_log_id < Some(last) {
+            self.state.seen_term =
+                self.state.seen_term.max((voter.vote.term + TERMS_SKIPPED).min(NUMBER_MAX));
         }
     }
 

@@ -381,7 +381,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !leads_on {
             return self.leave_to_the_best(now);
         }
-        self.dismiss_removed(now);
+        self.stop_replicating_to_removed(now);
         self.consider_promotion(now);
     }
 
@@ -407,7 +407,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Ends the replication to removed nodes that know of their removal. The removal must be committed, the node must
     /// have its entry, and must have confirmed a position that was drawn after that.
-    pub(super) fn dismiss_removed(&mut self, now: Timestamp) {
+    pub(super) fn stop_replicating_to_removed(&mut self, now: Timestamp) {
         let committed = self.state.committed;
         let Role::Leader(leader) = &mut self.state.role else { return };
         if leader.followers.values().all(|follower| follower.leaving.is_none()) {

@@ -17,14 +17,14 @@ use super::state::Role;
 use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Vote};
 
 /// How many entries of a queue, and how many followers, are checked at a time.
-const ASKED_AT_A_TIME: usize = 8;
+const CHECKED_AT_A_TIME: usize = 8;
 
 /// What is remembered from one check to the next. Not part of the protocol's state.
 #[derive(Clone, Debug)]
 pub(super) struct Checker<NID> {
     /// The call whose result the next check looks at.
     call: &'static str,
-    seen: Option<Seen<NID>>,
+    seen: Option<LastCheck<NID>>,
     /// How many of the commands that wait to be taken were checked already.
     commands: usize,
     /// The number of the last write ordered.
@@ -42,7 +42,7 @@ impl<NID> Default for Checker<NID> {
 
 /// The state at the last check: values that must never decrease, and what decides how others may change.
 #[derive(Clone, Debug)]
-struct Seen<NID> {
+struct LastCheck<NID> {
     vote: Vote<NID>,
     committed: Option<LogId<NID>>,
     apply_ordered: Option<LogId<NID>>,
@@ -98,16 +98,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
 impl<NID: NodeId> Checker<NID> {
     fn check<N: Node>(&mut self, engine: &Engine<NID, N>) {
-        self.look_at_commands(&engine.commands);
-        self.look_at_log(engine);
-        self.look_at_timers(engine);
-        self.look_at_promise(engine);
-        self.look_at_queues(engine);
+        self.check_commands(&engine.commands);
+        self.check_log(engine);
+        self.check_timers(engine);
+        self.check_promise(engine);
+        self.check_queues(engine);
         if let Some(before) = &self.seen {
-            self.look_back(before, engine);
+            self.check_against_last(before, engine);
         }
         let followers = match &engine.state.role {
-            Role::Leader(leader) => self.look_at_leader(engine, leader),
+            Role::Leader(leader) => self.check_leader(engine, leader),
             Role::Candidate(candidate) => {
                 let (vote, me) = (engine.state.vote, engine.id());
                 holds!(self.call, !vote.committed && vote.node_id == me, "campaigns under {vote}");
@@ -128,7 +128,7 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// Writes must be numbered in the order of their commands, without a gap.
-    fn look_at_commands<N: Node>(&mut self, commands: &[Command<NID, N>]) {
+    fn check_commands<N: Node>(&mut self, commands: &[Command<NID, N>]) {
         for command in &commands[self.commands..] {
             if let Some(io) = command.io() {
                 holds!(self.call, io == self.io + 1, "write {io} is ordered after write {}", self.io);
@@ -139,7 +139,7 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// applied <= ordered <= min(committed, durable), and all of it within the log; purged <= snapshot <= ordered.
-    fn look_at_log<N: Node>(&self, engine: &Engine<NID, N>) {
+    fn check_log<N: Node>(&self, engine: &Engine<NID, N>) {
         let (call, state) = (self.call, &engine.state);
         let end = state.log.last().next_index();
         let durable = state.lane.durable();
@@ -193,7 +193,7 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// There must be a deadline for each thing that waits, and no other deadline.
-    fn look_at_timers<N: Node>(&self, engine: &Engine<NID, N>) {
+    fn check_timers<N: Node>(&self, engine: &Engine<NID, N>) {
         let timing = &engine.timing;
         let (leads, transfers, asks) = match &engine.state.role {
             Role::Leader(leader) => (true, leader.transfer.is_some(), leader.asked.is_some()),
@@ -227,7 +227,7 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// A node that has given a promise to a leader must neither campaign nor lead.
-    fn look_at_promise<N: Node>(&self, engine: &Engine<NID, N>) {
+    fn check_promise<N: Node>(&self, engine: &Engine<NID, N>) {
         let state = &engine.state;
         if !state.promised {
             return;
@@ -238,9 +238,9 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// Waiting answers and reads must be in order, and must not wait for something that has already happened.
-    fn look_at_queues<N: Node>(&mut self, engine: &Engine<NID, N>) {
+    fn check_queues<N: Node>(&mut self, engine: &Engine<NID, N>) {
         let (call, state) = (self.call, &engine.state);
-        self.queue_turn += ASKED_AT_A_TIME;
+        self.queue_turn += CHECKED_AT_A_TIME;
         let replies = &state.waiting_replies;
         let flushed = state.lane.flushed();
         let late = replies.front().is_some_and(|first| first.io <= flushed);
@@ -262,7 +262,7 @@ impl<NID: NodeId> Checker<NID> {
     }
 
     /// Compares with the state before the call.
-    fn look_back<N: Node>(&self, before: &Seen<NID>, engine: &Engine<NID, N>) {
+    fn check_against_last<N: Node>(&self, before: &LastCheck<NID>, engine: &Engine<NID, N>) {
         let (call, state) = (self.call, &engine.state);
         let grew = state.vote >= before.vote;
         holds!(call, grew, "the vote went from {} to {}", before.vote, state.vote);
@@ -305,7 +305,7 @@ impl<NID: NodeId> Checker<NID> {
 
     fn remember<N: Node>(&mut self, engine: &Engine<NID, N>, followers: SameFollowers<NID>) {
         let state = &engine.state;
-        self.seen = Some(Seen {
+        self.seen = Some(LastCheck {
             vote: state.vote,
             committed: state.committed,
             apply_ordered: state.apply_ordered,
@@ -331,5 +331,5 @@ fn counters<NID: NodeId, N: Node>(engine: &Engine<NID, N>) -> [u64; 5] {
 fn ascends<T, K: PartialOrd>(queue: &VecDeque<T>, turn: usize, key: impl Fn(&T) -> K) -> bool {
     let Some(pairs) = queue.len().checked_sub(1).filter(|pairs| *pairs > 0) else { return true };
     let begin = turn % pairs;
-    (begin..pairs.min(begin + ASKED_AT_A_TIME)).all(|i| key(&queue[i]) <= key(&queue[i + 1]))
+    (begin..pairs.min(begin + CHECKED_AT_A_TIME)).all(|i| key(&queue[i]) <= key(&queue[i + 1]))
 }

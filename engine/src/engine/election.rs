@@ -241,7 +241,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         if is_believable(&reply.vote) {
             self.state.seen_term = self.state.seen_term.max(reply.vote.term);
-            self.outrun(&reply);
+            self.skip_terms(&reply);
         }
         let answers = match &mut self.state.role {
             Role::PreCandidate(pre) if reply.pre_vote && asked == pre.vote => &mut pre.answers,

@@ -169,7 +169,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered for the longest
     /// election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress (`watchdog.rs`).
-    pub(super) fn beat_if_due(&mut self, now: Timestamp) {
+    pub(super) fn heartbeat_if_due(&mut self, now: Timestamp) {
         if self.timing.leader.heartbeat.is_none_or(|deadline| now < deadline) {
             return;
         }
@@ -253,7 +253,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.update_catch_up_round(now, report.target.node_id);
         self.advance_leader_commit(now);
-        self.dismiss_removed(now);
+        self.stop_replicating_to_removed(now);
         self.begin_answered_change(now);
         self.consider_promotion(now);
         self.confirm_reads();

@@ -88,11 +88,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             engine.advance_commit(Some(hint));
         }
         engine.settle_memberships();
-        engine.begin_quietly(now);
+        engine.begin_quiet_period(now);
         engine.arm_election_at_start(now);
         engine.arm_snapshot(now);
         if stored_misfit(found.promise_cap).is_some() {
-            engine.stand_aside(now);
+            engine.stop_taking_part(now);
         }
         Ok(engine)
     }

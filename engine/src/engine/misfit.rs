@@ -51,21 +51,21 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// store remembers this. From now on this node takes no part ([`Misfit::SetBack`]). A leader steps down.
     pub fn handle_set_back(&mut self, now: Timestamp) {
         self.enter("handle_set_back");
-        self.stand_aside(now);
+        self.stop_taking_part(now);
     }
 
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has another one there. The
     /// reason is saved with the vote: after a restart, the node could otherwise help to elect a leader that lacks the entry too.
     pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
         let contradicted = index < self.state.committed.next_index();
-        self.stand_aside(now);
+        self.stop_taking_part(now);
         self.state.promise_cap = if contradicted { vote::CONTRADICTED } else { vote::SET_BACK };
         let io = self.state.lane.submit(self.state.log.last().next_index());
         self.push(Command::SaveVote { io, vote: self.state.vote, promise_cap: self.state.promise_cap });
     }
 
     /// From now on, this node takes no part.
-    pub(super) fn stand_aside(&mut self, now: Timestamp) {
+    pub(super) fn stop_taking_part(&mut self, now: Timestamp) {
         self.state.set_back = true;
         self.become_follower(now);
     }

@@ -220,7 +220,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// and the position of a node that does not lead is left out, because its next positions will go to other
     /// replication tasks. Engines with equal states behave alike from then on.
     pub fn protocol_state(&self) -> impl Clone + Eq + Hash + Debug + use<NID, N> {
-        self.state.counted_anew()
+        self.state.renumbered()
     }
 
     /// When to call [`handle_deadline`](Engine::handle_deadline) next; `None` if the engine waits for no deadline.
@@ -290,7 +290,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.expire_question(now);
                 self.expire_leaving(now);
                 self.replicate_to_spare_if_due(now);
-                self.beat_if_due(now);
+                self.heartbeat_if_due(now);
             }
             _ if self.timing.election.is_some_and(|deadline| deadline <= now) => self.seek_election(now),
             _ => {}

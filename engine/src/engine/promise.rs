@@ -63,7 +63,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Called at a start. A promise given before may not have ended yet, so this node grants no votes for as long as
     /// the longest promise that it may have given.
-    pub(super) fn begin_quietly(&mut self, now: Timestamp) {
+    pub(super) fn begin_quiet_period(&mut self, now: Timestamp) {
         let (cap, vote) = (self.state.promise_cap, self.state.vote);
         if !cap.is_zero() && vote.node_id != self.id() {
             self.state.promised = true;

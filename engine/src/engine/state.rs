@@ -233,9 +233,9 @@ pub(crate) enum WaitingKind<NID> {
 impl<NID: NodeId, N: Node> State<NID, N> {
     /// The same state, with its counters renumbered from the lowest value. Only their order and distance matter, so
     /// equivalent states become equal.
-    pub(crate) fn counted_anew(&self) -> Self {
+    pub(crate) fn renumbered(&self) -> Self {
         let mut state = self.clone();
-        let flushed = state.lane.count_anew();
+        let flushed = state.lane.renumber();
         state.vote_io = state.vote_io.saturating_sub(flushed);
         state.waiting_replies.iter_mut().for_each(|waiting| waiting.io -= flushed);
         if !matches!(state.role, Role::Leader(_)) {

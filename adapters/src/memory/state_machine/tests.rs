@@ -13,16 +13,16 @@ crate::declare_raft_types!(T: D = String, R = usize);
 
 /// Stores every proposal and replies with their number.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-struct Kept(Vec<String>);
+struct Proposals(Vec<String>);
 
-impl MemApp<T> for Kept {
+impl MemApp<T> for Proposals {
     fn apply(&mut self, log_id: LogIdOf<T>, proposal: &String) -> usize {
         self.0.push(format!("{log_id} {proposal}"));
         self.0.len()
     }
 }
 
-type Machine = MemStateMachine<T, Kept>;
+type Machine = MemStateMachine<T, Proposals>;
 
 fn membership() -> StoredMembershipOf<T> {
     let members = Membership::new_initial([(1, StoreId(1), <T as RaftTypeConfig>::Node::new("a:1"))]);
@@ -85,7 +85,7 @@ async fn every_normal_entry_gets_one_reply_and_the_others_none() {
     assert_eq!(machine.apply(entries(0, &["-", "a", "-", "b"])).await.unwrap(), [1, 2]);
     assert_eq!(machine.apply(entries(4, &["-"])).await.unwrap(), [0; 0]);
     assert_eq!(reader.last_applied(), Some(LogId::new(1, 1, 4)));
-    assert_eq!(reader.get(), Kept(vec!["T1-N1-1 a".to_owned(), "T1-N1-3 b".to_owned()]));
+    assert_eq!(reader.get(), Proposals(vec!["T1-N1-1 a".to_owned(), "T1-N1-3 b".to_owned()]));
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn a_snapshot_shows_the_state_when_its_builder_was_made() {
     assert_eq!((meta.last_log_id, &meta.membership), (Some(LogId::new(1, 1, 1)), &membership()));
     let current = machine.current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, meta);
-    let state: Kept = postcard::from_bytes(&content(&*current.source, 5).await.concat()).unwrap();
+    let state: Proposals = postcard::from_bytes(&content(&*current.source, 5).await.concat()).unwrap();
     assert_eq!(state.0.len(), 2);
 }
 

@@ -43,9 +43,9 @@
 
 mod checks;
 mod cutting;
+mod fixture;
 mod model;
 mod random;
-mod scene;
 
 use std::sync::Arc;
 

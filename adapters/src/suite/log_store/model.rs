@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// What the suite stores of an entry: enough to compare it, and nothing that is shared with the store.
-pub(super) struct Kept<C: RaftTypeConfig> {
+pub(super) struct ModelEntry<C: RaftTypeConfig> {
     pub(super) log_id: LogIdOf<C>,
     pub(super) weight: u64,
     pub(super) encoded: Vec<u8>,
@@ -21,16 +21,16 @@ pub(super) fn encode<C: RaftTypeConfig>(entry: &Entry<C>) -> Vec<u8> {
 }
 
 /// The correct result of a read.
-pub(super) enum Answer<'a, C: RaftTypeConfig> {
+pub(super) enum ExpectedRead<'a, C: RaftTypeConfig> {
     Compacted { first: u64 },
     Missing,
-    Entries(&'a [Kept<C>]),
+    Entries(&'a [ModelEntry<C>]),
 }
 
 pub(super) struct Model<C: RaftTypeConfig> {
     pub(super) vote: SavedVoteOf<C>,
     pub(super) purged: Option<LogIdOf<C>>,
-    pub(super) entries: Vec<Kept<C>>,
+    pub(super) entries: Vec<ModelEntry<C>>,
     /// The committed log id that was written together with a completed write.
     hint: Option<LogIdOf<C>>,
     /// Committed log ids that were saved after the last write. The store may have kept or lost each of them.
@@ -65,7 +65,7 @@ impl<C: RaftTypeConfig> Model<C> {
     pub(super) fn append(&mut self, entries: &EntryRange<C>) {
         for entry in entries.iter() {
             assert_eq!(entry.log_id.index, self.next_index(), "the suite itself appends without a gap");
-            self.entries.push(Kept {
+            self.entries.push(ModelEntry {
                 log_id: entry.log_id,
                 weight: entry.size(),
                 encoded: encode(entry),
@@ -133,13 +133,13 @@ impl<C: RaftTypeConfig> Model<C> {
         }
     }
 
-    pub(super) fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Answer<'_, C> {
+    pub(super) fn read(&self, indexes: Range<u64>, max_bytes: u64) -> ExpectedRead<'_, C> {
         let first = self.first_index();
         if indexes.start < first {
-            return Answer::Compacted { first };
+            return ExpectedRead::Compacted { first };
         }
         if indexes.end > self.next_index() {
-            return Answer::Missing;
+            return ExpectedRead::Missing;
         }
         let asked = &self.entries[(indexes.start - first) as usize..(indexes.end - first) as usize];
         let mut weight = 0;
@@ -150,6 +150,6 @@ impl<C: RaftTypeConfig> Model<C> {
                 weight <= max_bytes
             })
             .count();
-        Answer::Entries(&asked[..fits.max(1)])
+        ExpectedRead::Entries(&asked[..fits.max(1)])
     }
 }

@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::LogStoreHarness;
-use super::scene::{NO_LIMIT, Scene};
+use super::fixture::{Fixture, NO_LIMIT};
 use crate::{EntryPayload, RaftTypeConfig};
 
 /// The number of steps in a history.
@@ -29,15 +29,15 @@ pub async fn random_histories<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness:
 /// If the store breaks a rule. The message names the seed and the step.
 pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &mut H, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut scene = Scene::begin(harness, "random_history").await;
+    let mut fixture = Fixture::begin(harness, "random_history").await;
     // A leader of an earlier term never appends again.
     let mut term = 1;
     if rng.random_bool(0.8) {
-        scene.append_initial_membership();
+        fixture.append_initial_membership();
     }
     for step in 0..STEPS {
-        scene.place = format!("random_history, seed {seed}, step {step}");
-        let (first, next) = (scene.model.first_index(), scene.model.next_index());
+        fixture.place = format!("random_history, seed {seed}, step {step}");
+        let (first, next) = (fixture.model.first_index(), fixture.model.next_index());
         match rng.random_range(0..100) {
             0..40 => {
                 term += u64::from(rng.random_bool(0.2));
@@ -47,28 +47,28 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
                 for _ in 0..count {
                     payloads.push(match rng.random_range(0..20) {
                         0 => EntryPayload::Blank,
-                        1 => scene.membership(1..rng.random_range(2..9)),
-                        _ => scene.proposal(rng.random_range(0..300)),
+                        1 => fixture.membership(1..rng.random_range(2..9)),
+                        _ => fixture.proposal(rng.random_range(0..300)),
                     });
                 }
-                let entries = scene.entries(term, payloads);
-                scene.append(entries);
+                let entries = fixture.entries(term, payloads);
+                fixture.append(entries);
             }
             40..52 => {
                 // Usually truncate a few of the newest entries, as real nodes do; sometimes up to the whole log.
                 let lowest = if rng.random_bool(0.8) { next.saturating_sub(12).max(first) } else { first };
-                scene.truncate(rng.random_range(lowest..=next));
+                fixture.truncate(rng.random_range(lowest..=next));
                 term += 1;
             }
-            52..62 if next > first => scene.purge_to_index(rng.random_range(first..next)),
+            52..62 if next > first => fixture.purge_to_index(rng.random_range(first..next)),
             62..64 => {
                 term += 1;
-                scene.purge(scene.log_id(term, term % 3, next + rng.random_range(0..20)));
+                fixture.purge(fixture.log_id(term, term % 3, next + rng.random_range(0..20)));
             }
-            64..72 => scene.save_vote(scene.vote(term, rng.random_range(1..4), rng.random())),
+            64..72 => fixture.save_vote(fixture.vote(term, rng.random_range(1..4), rng.random())),
             72..80 => {
-                if let Some(last) = scene.model.last_log_id() {
-                    scene.save_committed(last);
+                if let Some(last) = fixture.model.last_log_id() {
+                    fixture.save_committed(last);
                 }
             }
             80..94 => {
@@ -78,14 +78,14 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
                 // A read whose end is after the last entry may reach it or not, depending on the limit in bytes. So do
                 // not test that.
                 let end = if limit == NO_LIMIT { end } else { end.min(next).max(start + 1) };
-                scene.check_read(start..end, limit).await;
+                fixture.check_read(start..end, limit).await;
             }
-            94..97 => scene.settle().await,
-            97.. => scene.reopen().await,
-            _ => scene.check_reads().await,
+            94..97 => fixture.settle().await,
+            97.. => fixture.reopen().await,
+            _ => fixture.check_reads().await,
         }
     }
-    scene.place = format!("random_history, seed {seed}, at its end");
-    scene.check_reads().await;
-    scene.reopen().await;
+    fixture.place = format!("random_history, seed {seed}, at its end");
+    fixture.check_reads().await;
+    fixture.reopen().await;
 }

@@ -24,12 +24,12 @@ struct Control {
     breaks_at: Arc<Mutex<Option<String>>>,
 }
 
-struct Toy {
+struct RecordingStore {
     store: Arc<MemLogStore<T>>,
     control: Control,
 }
 
-impl Toy {
+impl RecordingStore {
     fn new(disk: &MemDisk<T>) -> (Self, Control) {
         let permits = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let control = Control { calls: Arc::default(), permits, breaks_at: Arc::default() };
@@ -48,7 +48,7 @@ impl Toy {
 }
 
 #[async_trait]
-impl SimpleLogStore<T> for Toy {
+impl SimpleLogStore<T> for RecordingStore {
     async fn log_state(&mut self) -> Result<LogState<T>, StorageError> {
         self.store.log_state().await
     }
@@ -93,7 +93,7 @@ struct Harness {
 impl LogStoreHarness<T> for Harness {
     async fn open(&mut self) -> Result<Arc<dyn RaftLogStorage<T>>, StorageError> {
         (&mut self.closed).await;
-        let store = Durable::new(Toy::new(&self.disk).0, &Env::tokio());
+        let store = Durable::new(RecordingStore::new(&self.disk).0, &Env::tokio());
         self.closed = Box::pin(store.closed());
         Ok(Arc::new(store))
     }
@@ -124,8 +124,8 @@ fn blanks(indexes: Range<u64>) -> EntryRange<T> {
 }
 
 fn open() -> (Durable<T>, Control) {
-    let (toy, control) = Toy::new(&MemDisk::new());
-    (Durable::new(toy, &Env::tokio()), control)
+    let (recording, control) = RecordingStore::new(&MemDisk::new());
+    (Durable::new(recording, &Env::tokio()), control)
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn a_store_that_panics_fails_its_writes_and_reads_instead_of_leaving_them_
 #[tokio::test]
 async fn everything_submitted_is_carried_out_before_the_task_ends() {
     let disk = MemDisk::new();
-    let store = Durable::new(Toy::new(&disk).0, &Env::tokio());
+    let store = Durable::new(RecordingStore::new(&disk).0, &Env::tokio());
     for index in 0..20 {
         store.append(blanks(index..index + 1), IoFlushed::new(|result| result.unwrap()));
     }

@@ -1,13 +1,13 @@
 //! The invariants of a leader: its log, its followers, and its membership changes.
 
-use super::{ASKED_AT_A_TIME, Checker, SameFollowers, ascends, holds};
+use super::{CHECKED_AT_A_TIME, Checker, SameFollowers, ascends, holds};
 use crate::engine::Engine;
 use crate::engine::state::{Follower, Leader};
 use crate::{Membership, Node, NodeId, StoreId};
 
 impl<NID: NodeId> Checker<NID> {
     /// Checks a leader. Returns the values by which the next check knows whether the followers have changed.
-    pub(super) fn look_at_leader<N: Node>(
+    pub(super) fn check_leader<N: Node>(
         &mut self,
         engine: &Engine<NID, N>,
         leader: &Leader<NID, N>,
@@ -27,7 +27,7 @@ impl<NID: NodeId> Checker<NID> {
             ascends(reads, turn, |read| (read.position, read.log_id)),
             "reads wait out of order: {reads:?}"
         );
-        self.look_at_changes(engine, leader);
+        self.check_changes(engine, leader);
 
         let stated = state.membership().log_id;
         let same = (stated, state.session, leader.followers.len());
@@ -38,12 +38,12 @@ impl<NID: NodeId> Checker<NID> {
                 holds!(call, leader.followers.contains_key(id), "node {id} has no replication task");
             }
         }
-        let asked = if changed { usize::MAX } else { ASKED_AT_A_TIME };
+        let asked = if changed { usize::MAX } else { CHECKED_AT_A_TIME };
         let turn = std::mem::take(&mut self.follower_turn).filter(|_| !changed);
         let followers = leader.followers.as_slice();
         let next = turn.map_or(0, |turn| followers.partition_point(|(id, _)| *id <= turn));
         for (id, follower) in followers[next..].iter().take(asked) {
-            self.look_at_follower(
+            self.check_follower(
                 engine,
                 *id,
                 follower,
@@ -57,7 +57,7 @@ impl<NID: NodeId> Checker<NID> {
         same
     }
 
-    fn look_at_follower<N: Node>(
+    fn check_follower<N: Node>(
         &self,
         engine: &Engine<NID, N>,
         id: NID,
@@ -80,7 +80,7 @@ impl<NID: NodeId> Checker<NID> {
     /// There must be one change at a time, and each must begin from a committed membership (thesis 4.1, 4.3; Ongaro,
     /// "bug in single-server membership changes", 2015). The quorums of each new membership must overlap with those of
     /// the one before.
-    fn look_at_changes<N: Node>(&self, engine: &Engine<NID, N>, leader: &Leader<NID, N>) {
+    fn check_changes<N: Node>(&self, engine: &Engine<NID, N>, leader: &Leader<NID, N>) {
         let (call, state) = (self.call, &engine.state);
         let waits = leader.asked.is_none() || leader.change.is_none();
         holds!(call, waits, "asks voters about a change while another is under way: {:?}", leader.asked);

@@ -223,14 +223,14 @@ impl Register {
 
 /// Values that some of the operations need, and none of them stores.
 #[derive(Debug)]
-pub(super) struct Homeless<'a> {
+pub(super) struct UnstoredValues<'a> {
     /// An operation has certainly read it.
     pub(super) seen: Vec<&'a str>,
     /// Only a compare-and-set of unknown outcome needs it, whose own value somebody may have read.
     pub(super) perhaps_seen: Vec<&'a str>,
 }
 
-impl<'a> Homeless<'a> {
+impl<'a> UnstoredValues<'a> {
     pub(super) fn new(operations: &[&'a Operation]) -> Self {
         let mut seen = BTreeSet::new();
         let mut stored = BTreeSet::new();

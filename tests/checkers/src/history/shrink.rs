@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::operation::{Op, Operation, Outcome};
-use super::register::{Homeless, Register, Start};
+use super::register::{Register, Start, UnstoredValues};
 use super::search::{Verdict, search};
 
 /// A part of the history of one register.
@@ -131,10 +131,10 @@ impl<'a> Shrinker<'a> {
     where
         'a: 'b,
     {
-        let homeless = Homeless::new(operations);
-        match homeless.seen[..] {
+        let unstored = UnstoredValues::new(operations);
+        match unstored.seen[..] {
             [] => {
-                let named = homeless.perhaps_seen.into_iter().chain(self.stored_again.iter().copied());
+                let named = unstored.perhaps_seen.into_iter().chain(self.stored_again.iter().copied());
                 [Start::Absent, Start::Other].into_iter().chain(named.map(Start::Value)).collect()
             }
             [value] => vec![Start::Value(value)],

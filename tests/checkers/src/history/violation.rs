@@ -50,7 +50,7 @@ impl fmt::Display for Violation {
                 false => "the key being absent at first",
             }
         )?;
-        let picture = Picture::new(operations);
+        let picture = Timeline::new(operations);
         for operation in operations {
             let (call, until) = (picture.since(operation.call_ns), operation.return_ns);
             let until = until.map_or("never".to_owned(), |until| picture.since(until));
@@ -69,11 +69,11 @@ impl fmt::Display for Violation {
 }
 
 /// The calls and returns, in their order.
-struct Picture {
+struct Timeline {
     instants: Vec<u64>,
 }
 
-impl Picture {
+impl Timeline {
     fn new(operations: &[Operation]) -> Self {
         let both = |operation: &Operation| [Some(operation.call_ns), operation.return_ns];
         let mut instants: Vec<u64> = operations.iter().flat_map(both).flatten().collect();

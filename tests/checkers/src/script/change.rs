@@ -7,13 +7,13 @@ use openraft_engine::{ChangePrecondition, LeaderId, LogId, MembershipChange, New
 use crate::world::{Address, World};
 
 /// A change, and the conditions under which it may happen.
-pub(super) struct Asked {
+pub(super) struct ConditionalChange {
     pub(super) change: MembershipChange<u64, Address>,
     pub(super) preconditions: Vec<ChangePrecondition<u64>>,
 }
 
 /// Parses `CHANGE [and CHANGE ...] [if CONDITION [CONDITION ...]]`.
-pub(super) fn parse(words: &[&str], world: &World) -> Result<Asked, String> {
+pub(super) fn parse(words: &[&str], world: &World) -> Result<ConditionalChange, String> {
     let (changes, conditions) = match words.iter().position(|word| *word == "if") {
         Some(at) => (&words[..at], &words[at + 1..]),
         None => (words, &[][..]),
@@ -22,7 +22,7 @@ pub(super) fn parse(words: &[&str], world: &World) -> Result<Asked, String> {
     let mut changes = parts.map(|part| change(part, world)).collect::<Result<Vec<_>, _>>()?;
     let change = if changes.len() == 1 { changes.remove(0) } else { MembershipChange::Batch(changes) };
     let preconditions = conditions.chunks(2).map(condition).collect::<Result<Vec<_>, _>>()?;
-    Ok(Asked { change, preconditions })
+    Ok(ConditionalChange { change, preconditions })
 }
 
 fn change(words: &[&str], world: &World) -> Result<MembershipChange<u64, Address>, String> {

@@ -24,7 +24,7 @@ pub(super) struct Interpreter {
     printed: Vec<String>,
 }
 
-type Done = Result<(), String>;
+type CommandResult = Result<(), String>;
 
 impl Interpreter {
     /// Carries out one command. Returns the lines it prints.
@@ -43,7 +43,7 @@ impl Interpreter {
         Ok(std::mem::take(&mut self.printed))
     }
 
-    fn dispatch(&mut self, name: &str, rest: &[&str]) -> Done {
+    fn dispatch(&mut self, name: &str, rest: &[&str]) -> CommandResult {
         match name {
             "cluster" => self.cluster(rest),
             "node" => self.add_node(rest),
@@ -126,7 +126,7 @@ impl Interpreter {
         }
     }
 
-    fn cluster(&mut self, words: &[&str]) -> Done {
+    fn cluster(&mut self, words: &[&str]) -> CommandResult {
         let mut settings = Settings::default();
         let mut voters = Vec::new();
         for word in words {
@@ -142,14 +142,14 @@ impl Interpreter {
         Ok(())
     }
 
-    fn add_node(&mut self, words: &[&str]) -> Done {
+    fn add_node(&mut self, words: &[&str]) -> CommandResult {
         let [id, "empty"] = words else { return Err("say: node 4 empty".to_owned()) };
         let id = number(id)?;
         self.world()?.add_empty(id);
         Ok(())
     }
 
-    fn plant(&mut self, words: &[&str]) -> Done {
+    fn plant(&mut self, words: &[&str]) -> CommandResult {
         let id = self.known(words[0].trim_end_matches(':'))?;
         let (terms, term) = match words[1..].iter().position(|word| *word == "term") {
             None => (&words[1..], None),
@@ -171,7 +171,7 @@ impl Interpreter {
         node.engine().map(|engine| engine.role()).ok_or_else(|| format!("{id} is down"))
     }
 
-    fn campaign(&mut self, id: u64) -> Done {
+    fn campaign(&mut self, id: u64) -> CommandResult {
         let before = self.role(id)?;
         if before == ServerState::Leader {
             return Err(format!("{id} leads"));
@@ -192,7 +192,7 @@ impl Interpreter {
         Ok(())
     }
 
-    fn elect(&mut self, id: u64) -> Done {
+    fn elect(&mut self, id: u64) -> CommandResult {
         self.campaign(id)?;
         self.stabilise()?;
         self.take_notes();
@@ -202,15 +202,15 @@ impl Interpreter {
         if self.role(id)? == ServerState::Leader { Ok(()) } else { Err(format!("{id} was not elected")) }
     }
 
-    fn fire(&mut self, id: u64) -> Done {
+    fn fire(&mut self, id: u64) -> CommandResult {
         if self.world()?.fire(id) { Ok(()) } else { Err(format!("{id} waits for no deadline")) }
     }
 
-    fn due(&mut self, id: u64) -> Done {
+    fn due(&mut self, id: u64) -> CommandResult {
         if self.world()?.due(id) { Ok(()) } else { Err(format!("{id}'s engine waits for no deadline")) }
     }
 
-    fn propose(&mut self, words: &[&str]) -> Done {
+    fn propose(&mut self, words: &[&str]) -> CommandResult {
         let (id, texts) = words.split_first().ok_or("propose where?")?;
         if texts.is_empty() {
             return Err("propose what?".to_owned());
@@ -225,40 +225,40 @@ impl Interpreter {
         Ok(())
     }
 
-    fn read(&mut self, words: &[&str]) -> Done {
+    fn read(&mut self, words: &[&str]) -> CommandResult {
         let [id, name] = words else { return Err("say: read 1 r".to_owned()) };
         let id = self.known(id)?;
         self.formed().read(id, name);
         Ok(())
     }
 
-    fn lease_read(&mut self, words: &[&str]) -> Done {
+    fn lease_read(&mut self, words: &[&str]) -> CommandResult {
         let [id, name] = words else { return Err("say: lease-read 1 r".to_owned()) };
         let id = self.known(id)?;
         self.formed().read_lease(id, name);
         Ok(())
     }
 
-    fn seek_election(&mut self, id: u64) -> Done {
+    fn seek_election(&mut self, id: u64) -> CommandResult {
         if !self.world()?.trigger_elect(id) {
             self.printed.push(format!("{id} may not campaign"));
         }
         Ok(())
     }
 
-    fn forget_leader(&mut self, id: u64) -> Done {
+    fn forget_leader(&mut self, id: u64) -> CommandResult {
         if !self.world()?.forget_leader(id) {
             self.printed.push(format!("{id} knows of no other leader"));
         }
         Ok(())
     }
 
-    fn doubt_leader(&mut self, id: u64) -> Done {
+    fn doubt_leader(&mut self, id: u64) -> CommandResult {
         self.world()?.doubt_leader(id);
         Ok(())
     }
 
-    fn transfer(&mut self, words: &[&str]) -> Done {
+    fn transfer(&mut self, words: &[&str]) -> CommandResult {
         let (id, to) = match words {
             [id] => (self.known(id)?, None),
             [id, "to", to] => (self.known(id)?, Some(number(to)?)),
@@ -268,7 +268,7 @@ impl Interpreter {
         Ok(())
     }
 
-    fn change(&mut self, words: &[&str]) -> Done {
+    fn change(&mut self, words: &[&str]) -> CommandResult {
         let (id, rest) = words.split_first().ok_or("say: member 1 add 4")?;
         let id = self.known(id)?;
         let (force, rest) = match rest {
@@ -280,14 +280,14 @@ impl Interpreter {
         Ok(())
     }
 
-    fn snapshot(&mut self, id: u64) -> Done {
+    fn snapshot(&mut self, id: u64) -> CommandResult {
         if !self.world()?.snapshot(id) {
             self.printed.push(format!("{id} builds none: nothing new, or one is under way"));
         }
         Ok(())
     }
 
-    fn flush(&mut self, words: &[&str]) -> Done {
+    fn flush(&mut self, words: &[&str]) -> CommandResult {
         match words {
             ["all"] => {
                 self.world()?;
@@ -309,11 +309,11 @@ impl Interpreter {
         Ok(())
     }
 
-    fn apply(&mut self, id: u64) -> Done {
+    fn apply(&mut self, id: u64) -> CommandResult {
         if self.world()?.work(id) { Ok(()) } else { Err(format!("{id}'s state machine has nothing to do")) }
     }
 
-    fn crash(&mut self, words: &[&str]) -> Done {
+    fn crash(&mut self, words: &[&str]) -> CommandResult {
         let (id, kept) = match words {
             [id] => (self.known(id)?, 0),
             [id, "keep", kept] => (self.known(id)?, number(kept)? as usize),
@@ -323,17 +323,17 @@ impl Interpreter {
         Ok(())
     }
 
-    fn restart(&mut self, id: u64) -> Done {
+    fn restart(&mut self, id: u64) -> CommandResult {
         if self.world()?.restart(id) { Ok(()) } else { Err(format!("{id} is not down")) }
     }
 
-    fn wipe(&mut self, id: u64) -> Done {
+    fn wipe(&mut self, id: u64) -> CommandResult {
         self.known(&id.to_string())?;
         self.formed().wipe(id);
         Ok(())
     }
 
-    fn give_up(&mut self, words: &[&str]) -> Done {
+    fn give_up(&mut self, words: &[&str]) -> CommandResult {
         let [word] = words else { return Err("say: give-up 1->2".to_owned()) };
         let (from, to) = link(word)?;
         if self.world()?.give_up(from, to) {
@@ -343,13 +343,13 @@ impl Interpreter {
         }
     }
 
-    fn retry(&mut self, words: &[&str]) -> Done {
+    fn retry(&mut self, words: &[&str]) -> CommandResult {
         let [word] = words else { return Err("say: retry 1->2".to_owned()) };
         let (from, to) = link(word)?;
         if self.world()?.retry(from, to) { Ok(()) } else { Err(format!("{from} does not pause before {to}")) }
     }
 
-    fn tally(&mut self, selector: &Selector) -> Done {
+    fn tally(&mut self, selector: &Selector) -> CommandResult {
         let arrived = std::mem::take(&mut self.arrived);
         for ((from, to, kind), count) in arrived {
             if selector.fits(from, to, kind) {
@@ -359,7 +359,7 @@ impl Interpreter {
         Ok(())
     }
 
-    fn print(&mut self, words: &[&str], lines: impl Fn(&Node) -> Vec<String>) -> Done {
+    fn print(&mut self, words: &[&str], lines: impl Fn(&Node) -> Vec<String>) -> CommandResult {
         let ids = match words {
             [] => self.ids(),
             words => words.iter().map(|word| self.known(word)).collect::<Result<_, _>>()?,

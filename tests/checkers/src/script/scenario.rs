@@ -59,7 +59,7 @@ impl Scenario {
             match part {
                 Part::Prose(line) => text.push_str(line),
                 Part::Command(command) => {
-                    let shown = Shown { name: &self.name, number, command };
+                    let shown = NamedOnPanic { name: &self.name, number, command };
                     text.push_str("> ");
                     text.push_str(command);
                     let printed = interpreter
@@ -79,13 +79,13 @@ impl Scenario {
 }
 
 /// If a command panics, prints which one it was.
-struct Shown<'a> {
+struct NamedOnPanic<'a> {
     name: &'a str,
     number: usize,
     command: &'a str,
 }
 
-impl Drop for Shown<'_> {
+impl Drop for NamedOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}:{}: > {}", self.name, self.number, self.command);

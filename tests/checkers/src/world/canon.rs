@@ -71,17 +71,17 @@ impl World {
         let (from, to_id) = (envelope.from, envelope.to);
         match &envelope.message {
             Message::Heartbeat(stamp, request) => {
-                refused(request.vote) && unread(from, to_id, stamp, task::Kind::Heartbeat)
+                refused(request.vote) && unread(from, to_id, stamp, task::RequestKind::Heartbeat)
             }
             Message::Append(stamp, header, _) => {
-                refused(header.vote) && unread(from, to_id, stamp, task::Kind::Append)
+                refused(header.vote) && unread(from, to_id, stamp, task::RequestKind::Append)
             }
             Message::Snapshot(stamp, header, _) => {
-                refused(header.vote) && unread(from, to_id, stamp, task::Kind::Snapshot)
+                refused(header.vote) && unread(from, to_id, stamp, task::RequestKind::Snapshot)
             }
-            Message::HeartbeatReply(stamp, _) => unread(to_id, from, stamp, task::Kind::Heartbeat),
-            Message::AppendReply(stamp, _) => unread(to_id, from, stamp, task::Kind::Append),
-            Message::SnapshotReply(stamp, _) => unread(to_id, from, stamp, task::Kind::Snapshot),
+            Message::HeartbeatReply(stamp, _) => unread(to_id, from, stamp, task::RequestKind::Heartbeat),
+            Message::AppendReply(stamp, _) => unread(to_id, from, stamp, task::RequestKind::Append),
+            Message::SnapshotReply(stamp, _) => unread(to_id, from, stamp, task::RequestKind::Snapshot),
             Message::VoteReply(asked, reply) => {
                 let over = disk.term > asked.term || (disk.term == asked.term && disk != *asked);
                 over && reply.vote.term <= disk.term
@@ -129,7 +129,7 @@ impl Node {
     }
 
     /// Whether the task for `follower` still waits for the reply to this message.
-    fn awaits(&self, follower: u64, stamp: &Stamp, kind: task::Kind) -> bool {
+    fn awaits(&self, follower: u64, stamp: &Stamp, kind: task::RequestKind) -> bool {
         self.life == stamp.life && self.tasks().any(|(id, task)| id == follower && task.awaits(stamp, kind))
     }
 }

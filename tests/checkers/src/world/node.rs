@@ -33,7 +33,7 @@ pub struct Snapshot {
 
 /// Work of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Work {
+enum MachineWork {
     Apply(Vec<Arc<Entry>>),
     Build,
     Install(Snapshot),
@@ -59,7 +59,7 @@ enum Caller {
 struct Running {
     engine: Engine<u64, Address>,
     tasks: BTreeMap<u64, Task>,
-    work: VecDeque<Work>,
+    work: VecDeque<MachineWork>,
     callers: BTreeMap<u64, Caller>,
     /// The writes that were proposed here and have no answer yet.
     writes: BTreeMap<u64, Arc<Entry>>,
@@ -72,7 +72,7 @@ struct Running {
     /// What the engine has told the replication tasks to send in this turn.
     replicate: Option<Replicate>,
     /// The last known state of the engine. What differs from it is worth a note.
-    seen: Seen,
+    seen: NotedState,
     /// The membership in force, and the one before if the last step has changed it.
     in_force: Arc<Members>,
     was_in_force: Option<Arc<Members>>,
@@ -116,7 +116,7 @@ pub struct Node {
 
 /// The part of the state that is worth a note when it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct NotedState {
     role: Option<ServerState>,
     vote: Vote<u64>,
     leader: Option<u64>,
@@ -244,11 +244,11 @@ impl Node {
     pub fn work(&self) -> Vec<String> {
         let work = self.running.iter().flat_map(|running| &running.work);
         work.map(|work| match work {
-            Work::Apply(entries) => {
+            MachineWork::Apply(entries) => {
                 format!("apply up to {}", place(entries.last().map(|entry| entry.log_id)))
             }
-            Work::Build => "build a snapshot".to_owned(),
-            Work::Install(snapshot) => {
+            MachineWork::Build => "build a snapshot".to_owned(),
+            MachineWork::Install(snapshot) => {
                 format!("install the snapshot up to {}", place(snapshot.meta.last_log_id))
             }
         })
@@ -432,8 +432,8 @@ impl Node {
     }
 }
 
-fn seen(engine: &Engine<u64, Address>) -> Seen {
-    Seen {
+fn seen(engine: &Engine<u64, Address>) -> NotedState {
+    NotedState {
         role: Some(engine.role()),
         vote: engine.vote(),
         leader: engine.leader(),

@@ -31,7 +31,7 @@ pub const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The kind of a message that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Heartbeat,
     Append,
     Snapshot,
@@ -98,12 +98,12 @@ impl Task {
     }
 
     /// Whether it waits for the reply to this message.
-    pub(super) fn awaits(&self, stamp: &Stamp, kind: Kind) -> bool {
+    pub(super) fn awaits(&self, stamp: &Stamp, kind: RequestKind) -> bool {
         stamp.session == self.session
             && match kind {
-                Kind::Heartbeat => self.heartbeats.contains(&stamp.number),
-                Kind::Append => stamp.stream == self.stream && self.appends.contains(&stamp.number),
-                Kind::Snapshot => self.snapshot.is_some_and(|(number, _)| number == stamp.number),
+                RequestKind::Heartbeat => self.heartbeats.contains(&stamp.number),
+                RequestKind::Append => stamp.stream == self.stream && self.appends.contains(&stamp.number),
+                RequestKind::Snapshot => self.snapshot.is_some_and(|(number, _)| number == stamp.number),
             }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Done, Interpreter, number};
+use super::{CommandResult, Interpreter, number};
 use crate::script::select::{Selector, link};
 
 /// The clocks advance in steps of this length, so that all nodes act in turns.
@@ -13,7 +13,7 @@ const TIME_STEP: Duration = Duration::from_millis(10);
 const ROUNDS_MAX: usize = 10_000;
 
 impl Interpreter {
-    pub(super) fn deliver(&mut self, selector: &Selector) -> Done {
+    pub(super) fn deliver(&mut self, selector: &Selector) -> CommandResult {
         let picked = selector.pick(self.world()?.messages());
         if picked.is_empty() {
             return Err("no such message is under way".to_owned());
@@ -47,7 +47,7 @@ impl Interpreter {
         self.take_notes();
     }
 
-    pub(super) fn lose(&mut self, selector: &Selector) -> Done {
+    pub(super) fn lose(&mut self, selector: &Selector) -> CommandResult {
         let picked = selector.pick(self.world()?.messages());
         if picked.is_empty() {
             return Err("no such message is under way".to_owned());
@@ -59,7 +59,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn repeat(&mut self, selector: &Selector) -> Done {
+    pub(super) fn repeat(&mut self, selector: &Selector) -> CommandResult {
         let picked = selector.pick(self.world()?.messages());
         if picked.is_empty() {
             return Err("no such message is under way".to_owned());
@@ -71,7 +71,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn partition(&mut self, words: &[&str]) -> Done {
+    pub(super) fn partition(&mut self, words: &[&str]) -> CommandResult {
         let mut sets: Vec<BTreeSet<u64>> = Vec::new();
         for word in words {
             let inner = word.strip_prefix('{').and_then(|word| word.strip_suffix('}'));
@@ -88,7 +88,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn links(&mut self, words: &[&str], each: impl Fn(&mut Self, (u64, u64))) -> Done {
+    pub(super) fn links(&mut self, words: &[&str], each: impl Fn(&mut Self, (u64, u64))) -> CommandResult {
         for word in words {
             let link = link(word)?;
             each(self, link);
@@ -96,7 +96,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn hold(&mut self, words: &[&str], hold: bool) -> Done {
+    pub(super) fn hold(&mut self, words: &[&str], hold: bool) -> CommandResult {
         let set = |set: &mut BTreeSet<u64>, id: u64| if hold { set.insert(id) } else { set.remove(&id) };
         match words {
             ["disk", id] => _ = set(&mut self.held_disks, number(id)?),
@@ -117,7 +117,7 @@ impl Interpreter {
         }
     }
 
-    pub(super) fn stabilise(&mut self) -> Done {
+    pub(super) fn stabilise(&mut self) -> CommandResult {
         self.world()?;
         for _ in 0..ROUNDS_MAX {
             let mut quiet = true;
@@ -142,7 +142,7 @@ impl Interpreter {
         Err(format!("not quiet after {ROUNDS_MAX} rounds"))
     }
 
-    pub(super) fn advance(&mut self, words: &[&str]) -> Done {
+    pub(super) fn advance(&mut self, words: &[&str]) -> CommandResult {
         let (time, ids) = match words {
             [time] => (duration(time)?, self.ids()),
             [time, id] => (duration(time)?, vec![self.known(id)?]),
@@ -160,14 +160,14 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn sleep(&mut self, words: &[&str]) -> Done {
+    pub(super) fn sleep(&mut self, words: &[&str]) -> CommandResult {
         let [id, time] = words else { return Err("say: sleep 1 2s".to_owned()) };
         let (id, time) = (self.known(id)?, duration(time)?);
         self.formed().sleep(id, time);
         Ok(())
     }
 
-    pub(super) fn run(&mut self, words: &[&str]) -> Done {
+    pub(super) fn run(&mut self, words: &[&str]) -> CommandResult {
         let [time] = words else { return Err("say: run 600ms".to_owned()) };
         let mut left = duration(time)?;
         self.stabilise()?;

@@ -7,7 +7,7 @@ use openraft_engine::{
     Command, LeaderNews, OwnPayload, ReplicationTarget, Reply, SavedVote, SenderConfig, ServerState,
 };
 
-use super::{Caller, Node, Replicate, Seen, Snapshot, Work, seen};
+use super::{Caller, MachineWork, Node, NotedState, Replicate, Snapshot, seen};
 use crate::world::disk::Write;
 use crate::world::entry::{Address, Entry, Payload};
 use crate::world::invariants::{Goal, History};
@@ -112,12 +112,12 @@ impl Node {
                 let entries: Vec<Arc<Entry>> =
                     (since..=upto.index).filter_map(|index| held.get(&index).cloned()).collect();
                 history.apply_ordered(id, since, upto, &entries);
-                self.running().work.push_back(Work::Apply(entries));
+                self.running().work.push_back(MachineWork::Apply(entries));
             }
-            Command::BuildSnapshot => self.running().work.push_back(Work::Build),
+            Command::BuildSnapshot => self.running().work.push_back(MachineWork::Build),
             Command::InstallSnapshot { meta } => {
                 let snapshot = Snapshot { meta, content: std::mem::take(&mut self.content) };
-                self.running().work.push_back(Work::Install(snapshot));
+                self.running().work.push_back(MachineWork::Install(snapshot));
             }
             Command::RebuildReplications { start, stop } => {
                 self.running().tasks.retain(|_, task| !stop.contains(&task.session));
@@ -223,7 +223,7 @@ impl Node {
         running.streams.retain(|leader, _| *leader == now.vote.node_id);
         history.went_on(id, [before.vote, now.vote], [before.committed, now.committed]);
         let is_follower =
-            |seen: Seen| matches!(seen.role, Some(ServerState::Follower | ServerState::Learner));
+            |seen: NotedState| matches!(seen.role, Some(ServerState::Follower | ServerState::Learner));
         let same_side = is_follower(before) && is_follower(now);
         if same_side && (before.leader, before.vote) == (now.leader, now.vote) {
             if before.role != now.role {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft_engine::{Membership, SnapshotMeta, StoredMembership};
 
-use super::{Node, Snapshot, Work};
+use super::{MachineWork, Node, Snapshot};
 use crate::world::entry::{Entry, Payload};
 use crate::world::invariants::History;
 use crate::world::message::place;
@@ -15,15 +15,15 @@ impl Node {
         let id = self.id;
         let Some(work) = self.running().work.pop_front() else { return false };
         match work {
-            Work::Apply(entries) => self.apply(entries, history),
-            Work::Build => {
+            MachineWork::Apply(entries) => self.apply(entries, history),
+            MachineWork::Build => {
                 let snapshot = self.build();
                 let last = snapshot.meta.last_log_id;
                 history.note(|| format!("{id} has built a snapshot up to {}", place(last)));
                 self.snapshot = Some(snapshot);
                 self.with(|engine, now| engine.handle_snapshot_built(now, last));
             }
-            Work::Install(snapshot) => {
+            MachineWork::Install(snapshot) => {
                 let last = snapshot.meta.last_log_id;
                 history.note(|| format!("{id} has installed the snapshot up to {}", place(last)));
                 history.installed(id, &snapshot.content);

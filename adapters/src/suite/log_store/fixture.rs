@@ -8,7 +8,7 @@ use openraft_engine::{LogId, Membership, StoreId, Vote};
 use tokio::sync::mpsc;
 
 use super::LogStoreHarness;
-use super::model::{Answer, Model, encode};
+use super::model::{ExpectedRead, Model, encode};
 use crate::{
     ClientSession, Entry, EntryPayload, EntryRange, Env, IoFlushed, LogIdOf, RaftLogReader, RaftLogStorage,
     RaftTypeConfig, ReadError, SavedVoteOf, StorageError,
@@ -22,7 +22,7 @@ pub(super) const NO_LIMIT: u64 = u64::MAX;
 
 type Completion = (u64, Result<(), StorageError>);
 
-pub(super) struct Scene<'h, C: RaftTypeConfig, H> {
+pub(super) struct Fixture<'h, C: RaftTypeConfig, H> {
     harness: &'h mut H,
     /// The name of the check and, in a random history, the seed and the step. Failures contain it.
     pub(super) place: String,
@@ -38,12 +38,12 @@ pub(super) struct Scene<'h, C: RaftTypeConfig, H> {
     proposals: u64,
 }
 
-impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Scene<'h, C, H> {
+impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Fixture<'h, C, H> {
     /// Opens an empty store and checks that it is empty.
     pub(super) async fn begin(harness: &'h mut H, check: &str) -> Self {
         tracing::debug!(check, "checking a log store");
         let (tell, told) = mpsc::unbounded_channel();
-        let mut scene = Self {
+        let mut fixture = Self {
             harness,
             place: check.to_owned(),
             store: None,
@@ -55,11 +55,11 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Scene<'h, C, H> {
             completed: 0,
             proposals: 0,
         };
-        if let Err(error) = scene.harness.wipe().await {
-            scene.broken("`wipe` must empty the store", format_args!("{error}"));
+        if let Err(error) = fixture.harness.wipe().await {
+            fixture.broken("`wipe` must empty the store", format_args!("{error}"));
         }
-        scene.open().await;
-        scene
+        fixture.open().await;
+        fixture
     }
 
     pub(super) fn broken(&self, rule: &str, seen: std::fmt::Arguments<'_>) -> ! {
@@ -260,24 +260,24 @@ impl<'h, C: RaftTypeConfig, H: LogStoreHarness<C>> Scene<'h, C, H> {
         let found = self.reader().read(indexes.clone(), max_bytes).await;
         let asked = format!("read({indexes:?}, {max_bytes})");
         match (self.model.read(indexes.clone(), max_bytes), found) {
-            (Answer::Compacted { first }, Err(ReadError::Compacted { wanted, first: said }))
+            (ExpectedRead::Compacted { first }, Err(ReadError::Compacted { wanted, first: said }))
                 if (wanted, said) == (indexes.start, first) => {}
-            (Answer::Compacted { first }, found) => self.broken(
+            (ExpectedRead::Compacted { first }, found) => self.broken(
                 "a read that begins at a purged index must return Compacted, with that index and the first one of the log",
                 format_args!("{asked} where the log begins at {first}: {found:?}"),
             ),
-            (Answer::Missing, Err(ReadError::Storage(_))) => {}
-            (Answer::Missing, found) => self.broken(
+            (ExpectedRead::Missing, Err(ReadError::Storage(_))) => {}
+            (ExpectedRead::Missing, found) => self.broken(
                 "a read beyond the last entry must return ReadError::Storage",
                 format_args!("{asked} where the log ends before {}: {found:?}", self.model.next_index()),
             ),
-            (Answer::Entries(_), Err(error)) => {
+            (ExpectedRead::Entries(_), Err(error)) => {
                 self.broken(
                     "every entry that was appended, and not truncated or purged, must be readable",
                     format_args!("{asked}: {error}"),
                 );
             }
-            (Answer::Entries(expected), Ok(found)) => {
+            (ExpectedRead::Entries(expected), Ok(found)) => {
                 if let Some((kept, entry)) =
                     expected.iter().zip(found.iter()).find(|(kept, entry)| kept.log_id != entry.log_id)
                 {
