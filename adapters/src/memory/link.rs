@@ -65,6 +65,13 @@ pub(super) async fn deliver_late<T: Send + 'static>(
     answer_rx.await.ok()
 }
 
+/// Which way a message goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    Request,
+    Reply,
+}
+
 type ServerResult<T> = Result<T, ServerError>;
 
 impl<C: RaftTypeConfig> MemNetwork<C> {
@@ -80,7 +87,8 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         NetworkError::Timeout { target: self.to.to_string(), after }
     }
 
-    pub(super) fn fate(&self, kind: MessageKind, reply: bool) -> Fate {
+    pub(super) fn fate(&self, kind: MessageKind, direction: Direction) -> Fate {
+        let reply = direction == Direction::Reply;
         let (from, to) = if reply { (self.to, self.from) } else { (self.from, self.to) };
         self.shared.fate(&Transit { from, to, kind, reply })
     }
@@ -102,7 +110,7 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
             if matches!(answer, Err(ServerError::Stopped(_))) {
                 return answer.map_err(|error| self.refusal(error));
             }
-            match self.fate(kind, true) {
+            match self.fate(kind, Direction::Reply) {
                 Fate::Deliver => {}
                 Fate::Delay(delay) => self.env.sleep(delay).await,
                 Fate::Drop => pending().await,
@@ -117,7 +125,7 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         kind: MessageKind,
         deliver: impl FnOnce(&dyn RaftServer<C>) -> BoxFuture<'static, ServerResult<T>> + Send + 'static,
     ) -> Result<ServerResult<T>, NetworkError> {
-        let delay = match self.fate(kind, false) {
+        let delay = match self.fate(kind, Direction::Request) {
             Fate::Deliver => Duration::ZERO,
             Fate::Delay(delay) => delay,
             Fate::Drop => pending().await,
@@ -145,19 +153,19 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         step: impl Future<Output = Result<T, NetworkError>> + Send,
     ) -> Result<T, NetworkError> {
         let exchange = async {
-            self.apply_snapshot_faults(false).await?;
+            self.apply_snapshot_faults(Direction::Request).await?;
             let result = step.await?;
-            self.apply_snapshot_faults(true).await?;
+            self.apply_snapshot_faults(Direction::Reply).await?;
             Ok(result)
         };
         self.env.timeout(within, exchange).await.unwrap_or_else(|_| Err(self.timeout(within)))
     }
 
-    async fn apply_snapshot_faults(&self, reply: bool) -> Result<(), NetworkError> {
+    async fn apply_snapshot_faults(&self, direction: Direction) -> Result<(), NetworkError> {
         if self.shared.server(self.to, self.group).is_none() {
             return Err(gone(self.to));
         }
-        match self.fate(MessageKind::Snapshot, reply) {
+        match self.fate(MessageKind::Snapshot, direction) {
             Fate::Deliver => {}
             Fate::Delay(delay) => self.env.sleep(delay).await,
             Fate::Drop => pending().await,

@@ -14,7 +14,7 @@ use openraft_engine::{AppendReply, Timestamp};
 use tokio::sync::mpsc;
 
 use super::faults::{Fate, MessageKind};
-use super::link::MemNetwork;
+use super::link::{Direction, MemNetwork};
 use super::router::{Way, gone};
 use crate::{
     Alarm, AppendEntriesRequest, AppendStream, Env, NetworkError, RaftServer, RaftTypeConfig, ServerError,
@@ -238,7 +238,7 @@ async fn deliver_in_order<C: RaftTypeConfig>(
         let link = link.clone();
         let reply = async move {
             let answer = answer.await.map_err(|error| link.refusal(error))?;
-            match link.fate(MessageKind::Append, true) {
+            match link.fate(MessageKind::Append, Direction::Reply) {
                 Fate::Deliver => {}
                 Fate::Delay(delay) => link.env.sleep(delay).await,
                 Fate::Drop => pending().await,
@@ -256,7 +256,7 @@ impl<C: RaftTypeConfig> AppendStream<C> for FaultyStream<C> {
         self.check()?;
         let now = self.link.env.now();
         self.deadlines.push_back(now + self.within);
-        let delay = match self.link.fate(MessageKind::Append, false) {
+        let delay = match self.link.fate(MessageKind::Append, Direction::Request) {
             Fate::Deliver => Duration::ZERO,
             Fate::Delay(delay) => delay,
             Fate::Drop => {

@@ -91,8 +91,7 @@ pub fn check(operations: &[Operation]) -> Result<Summary, Violation> {
         if verdict == Verdict::Possible {
             continue;
         }
-        let known = verdict == Verdict::Impossible;
-        match Violation::find(key, &operations, at, known) {
+        match Violation::find(key, &operations, at, verdict) {
             Some(violation) => return Err(violation),
             None => summary.undecided.push(key.to_owned()),
         }

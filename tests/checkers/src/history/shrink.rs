@@ -32,8 +32,8 @@ const EFFORT: u64 = 50_000_000;
 const AROUND: usize = 8;
 
 /// Returns a small part of `operations` that has no order. Searches near the time `at` first. If it finds nothing there, it
-/// reduces the whole history, but only if that is `known` to have no order.
-pub(super) fn shrink<'a>(operations: &[&'a Operation], at: u64, known: bool) -> Option<Part<'a>> {
+/// reduces the whole history, but only if the `verdict` of its search is that it has no order.
+pub(super) fn shrink<'a>(operations: &[&'a Operation], at: u64, verdict: Verdict) -> Option<Part<'a>> {
     let mut shrinker = Shrinker { effort: EFFORT, stored_again: stored_again(operations) };
     let mut whole: Vec<Piece<'a>> = operations.iter().map(|operation| Piece::whole(operation)).collect();
     whole.sort_by_key(|piece| piece.original.call_ns);
@@ -43,7 +43,7 @@ pub(super) fn shrink<'a>(operations: &[&'a Operation], at: u64, known: bool) -> 
     }
     let (pieces, anything_before) = match shrinker.around(&whole, at) {
         Some(pieces) => (pieces, true),
-        None if known => (whole.clone(), false),
+        None if verdict == Verdict::Impossible => (whole.clone(), false),
         None => return None,
     };
     let pieces = shrinker.shortest_beginning(pieces, anything_before);

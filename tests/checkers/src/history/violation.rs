@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::operation::Operation;
+use super::search::Verdict;
 use super::shrink::{Part, shrink};
 
 /// Operations on one key that have no order.
@@ -20,10 +21,10 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Finds a violation near the instant `at` among the operations on `key`. `known` says that they certainly have no
-    /// valid order. Returns `None` if this is not known and no violation was found.
-    pub(super) fn find(key: &str, operations: &[&Operation], at: u64, known: bool) -> Option<Self> {
-        let Part { operations: few, anything_before } = shrink(operations, at, known)?;
+    /// Finds a violation near the instant `at` among the operations on `key`. `verdict` is that of the search over all of
+    /// them. Returns `None` if that search was given up and no violation is found either.
+    pub(super) fn find(key: &str, operations: &[&Operation], at: u64, verdict: Verdict) -> Option<Self> {
+        let Part { operations: few, anything_before } = shrink(operations, at, verdict)?;
         let few = few.into_iter().cloned().collect();
         Some(Self { key: key.to_owned(), operations: few, anything_before, of: operations.len() })
     }

@@ -78,8 +78,8 @@ impl Interpreter {
                 self.cut.clear();
                 Ok(())
             }
-            "hold" => self.hold(rest, true),
-            "release" => self.hold(rest, false),
+            "hold" => self.set_flow(rest, flow::Flow::Hold),
+            "release" => self.set_flow(rest, flow::Flow::Release),
             "stabilise" => self.stabilise(),
             "advance" => self.advance(rest),
             "run" => self.run(rest),

@@ -12,6 +12,29 @@ const TIME_STEP: Duration = Duration::from_millis(10);
 /// If a cluster still has something to do after so many rounds, it will never end.
 const ROUNDS_MAX: usize = 10_000;
 
+/// Whether a message that arrives or is lost gets a line in the output.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Printed,
+    Silent,
+}
+
+/// What the commands `hold` and `release` do to a disk, a state machine or a link.
+#[derive(Clone, Copy)]
+pub(super) enum Flow {
+    Hold,
+    Release,
+}
+
+impl Flow {
+    fn apply<T: Ord>(self, held: &mut BTreeSet<T>, part: T) {
+        match self {
+            Self::Hold => held.insert(part),
+            Self::Release => held.remove(&part),
+        };
+    }
+}
+
 impl Interpreter {
     pub(super) fn deliver(&mut self, selector: &Selector) -> CommandResult {
         let picked = selector.pick(self.world()?.messages());
@@ -19,25 +42,25 @@ impl Interpreter {
             return Err("no such message is under way".to_owned());
         }
         for (gone, at) in picked.into_iter().enumerate() {
-            self.arrive(at - gone, true);
+            self.arrive(at - gone, Output::Printed);
         }
         Ok(())
     }
 
     /// Delivers the message at this position, or loses it if the link is cut.
-    pub(super) fn arrive(&mut self, at: usize, tell: bool) {
+    fn arrive(&mut self, at: usize, output: Output) {
         self.take_notes();
         let envelope = &self.formed().messages()[at];
         let link = (envelope.from, envelope.to);
         let kind = envelope.message.kind();
         if self.cut.contains(&link) {
             let lost = self.formed().lose(at);
-            if tell {
+            if output == Output::Printed {
                 self.printed.push(format!("lost: {lost}"));
             }
             return;
         }
-        if tell {
+        if output == Output::Printed {
             let line = self.formed().messages()[at].to_string();
             self.printed.push(line);
         }
@@ -96,16 +119,11 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn hold(&mut self, words: &[&str], hold: bool) -> CommandResult {
-        let set = |set: &mut BTreeSet<u64>, id: u64| if hold { set.insert(id) } else { set.remove(&id) };
+    pub(super) fn set_flow(&mut self, words: &[&str], flow: Flow) -> CommandResult {
         match words {
-            ["disk", id] => _ = set(&mut self.held_disks, number(id)?),
-            ["machine", id] => _ = set(&mut self.held_machines, number(id)?),
-            links => {
-                return self.links(links, |this, link| {
-                    _ = if hold { this.held_links.insert(link) } else { this.held_links.remove(&link) }
-                });
-            }
+            ["disk", id] => flow.apply(&mut self.held_disks, number(id)?),
+            ["machine", id] => flow.apply(&mut self.held_machines, number(id)?),
+            links => return self.links(links, |this, link| flow.apply(&mut this.held_links, link)),
         }
         Ok(())
     }
@@ -132,7 +150,7 @@ impl Interpreter {
             let next =
                 messages.enumerate().find(|(_, envelope)| !held.contains(&(envelope.from, envelope.to)));
             if let Some(at) = next.map(|(at, _)| at) {
-                self.arrive(at, false);
+                self.arrive(at, Output::Silent);
                 quiet = false;
             }
             if quiet {
