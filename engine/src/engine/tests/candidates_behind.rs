@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use maplit::btreeset;
+
 use super::bench::{Bench, at, config, found, replica};
 use crate::{Command, EngineConfig, ServerState, Vote, VoteReply, VoteRequest};
 
@@ -98,7 +100,7 @@ fn a_leader_stays_if_the_other_node_may_have_the_same_priority_or_catches_up_muc
 fn a_leader_stays_if_the_node_of_higher_priority_is_avoided() {
     let mut node = elected_in_place_of_another(0, ms(700));
     assert!(node.engine.prefers(3) && !node.engine.prefers(2));
-    node.engine.avoid_as_leaders([3].into());
+    node.engine.avoid_as_leaders(btreeset! {3});
     assert!(!takes_over(&mut node, 3) && !node.engine.holds_proposals());
     assert!(!node.engine.prefers(3), "the driver need not name the avoided nodes again");
 }

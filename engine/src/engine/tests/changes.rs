@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use maplit::{btreemap, btreeset};
+
 use super::bench::{
     Bench, Cmd, Members, at, config, entries, found, membership_entry, origin, replica, title, voters,
 };
@@ -14,7 +16,7 @@ use crate::{
 type Change = MembershipChange<u64, ()>;
 
 fn learner(id: u64, promote: bool) -> Change {
-    Change::AddLearners([(id, NewNode { store_id: replica(id).store_id, node: (), promote })].into())
+    Change::AddLearners(btreemap! {id => NewNode { store_id: replica(id).store_id, node: (), promote }})
 }
 
 /// Node 1 leads nodes 2 and 3 in term 1; its first entry, at index 1, is committed.
@@ -124,7 +126,7 @@ fn a_learner_is_replicated_to_at_once_and_the_caller_is_answered_when_its_admiss
 #[test]
 fn a_change_of_voters_is_joint_until_the_joint_entry_is_committed_by_both_sets() {
     let mut node = with_learner_4();
-    let (token, commands) = change(&mut node, Change::ReplaceVoters([1, 2, 4].into()));
+    let (token, commands) = change(&mut node, Change::ReplaceVoters(btreeset! {1, 2, 4}));
     assert_eq!(stated(&commands).expect("appended").to_string(), "{1,2,3}+{1,2,4}");
     node.flush();
     let commands = node.report(3, Some(at(1, 3)), 1);
@@ -139,8 +141,8 @@ fn a_change_of_voters_is_joint_until_the_joint_entry_is_committed_by_both_sets()
 #[test]
 fn a_second_change_is_refused_and_the_one_under_way_is_named() {
     let mut node = with_learner_4();
-    change(&mut node, Change::AddVoters([4].into()));
-    let in_progress = ChangeRefused::InProgress { log_id: at(1, 3), voters: [1, 2, 3, 4].into() };
+    change(&mut node, Change::AddVoters(btreeset! {4}));
+    let in_progress = ChangeRefused::InProgress { log_id: at(1, 3), voters: btreeset! {1, 2, 3, 4} };
     assert_eq!(refusal(&mut node, learner(5, false)), in_progress);
     assert_eq!(in_progress.to_string(), "another membership change is under way, to {1,2,3,4}");
 }
@@ -148,7 +150,7 @@ fn a_second_change_is_refused_and_the_one_under_way_is_named() {
 #[test]
 fn a_change_that_would_strand_the_service_is_refused_and_the_silent_voter_is_named() {
     let mut node = leader();
-    let (token, commands) = change_if(&mut node, &Change::RemoveNodes([2].into()), &[]);
+    let (token, commands) = change_if(&mut node, &Change::RemoveNodes(btreeset! {2}), &[]);
     assert!(matches!(commands[..], [Command::SendHeartbeat { .. }]), "{commands:?}");
     let asked = node.now;
     only_these_answer(&mut node, &[2]);
@@ -156,7 +158,7 @@ fn a_change_that_would_strand_the_service_is_refused_and_the_silent_voter_is_nam
     let refused = refusal_of(&mut node, token);
     assert_eq!(
         refused,
-        ChangeRefused::VotersSilent { silent: [3].into() },
+        ChangeRefused::VotersSilent { silent: btreeset! {3} },
         "of nodes 1 and 3 both are needed"
     );
     assert!(refused.to_string().contains("the voters {3} do not answer"), "{refused}");
@@ -166,7 +168,7 @@ fn a_change_that_would_strand_the_service_is_refused_and_the_silent_voter_is_nam
 #[test]
 fn a_leader_that_no_majority_answers_tells_the_caller_to_look_for_another_leader() {
     let mut node = leader();
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
     let asked = node.now;
     only_these_answer(&mut node, &[]);
     assert!(node.now.since(asked) > config(1).election_timeout_max);
@@ -177,7 +179,7 @@ fn a_leader_that_no_majority_answers_tells_the_caller_to_look_for_another_leader
 #[test]
 fn a_voter_that_is_dead_can_be_removed() {
     let mut node = leader();
-    change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
+    change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
     let commands = answer(&mut node, &[2]);
     assert_eq!(
         stated(&commands).expect("nodes 1 and 2 are a majority without it").to_string(),
@@ -189,7 +191,7 @@ fn a_voter_that_is_dead_can_be_removed() {
 fn a_change_that_is_forced_begins_though_no_voter_answers() {
     let mut node = leader();
     let token = node.token();
-    node.engine.force_membership_change(node.now, token, &Change::RemoveNodes([2].into()), &[]);
+    node.engine.force_membership_change(node.now, token, &Change::RemoveNodes(btreeset! {2}), &[]);
     assert_eq!(stated(&node.run()).expect("begun").to_string(), "{1,2,3}+{1,3}");
     node.flush();
     node.report(2, Some(at(1, 2)), 1);
@@ -200,7 +202,7 @@ fn a_change_that_is_forced_begins_though_no_voter_answers() {
 fn an_answer_from_before_the_question_is_no_sign_of_life() {
     let mut node = leader();
     let before = node.position();
-    change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
+    change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
     assert_eq!(stated(&node.report(2, Some(at(1, 1)), before)), None);
     assert!(stated(&node.report(2, Some(at(1, 1)), before + 1)).is_some());
 }
@@ -208,7 +210,7 @@ fn an_answer_from_before_the_question_is_no_sign_of_life() {
 #[test]
 fn a_learner_that_is_to_vote_must_answer_too() {
     let mut node = with_learner_4();
-    change_if(&mut node, &Change::ReplaceVoters([1, 4].into()), &[]);
+    change_if(&mut node, &Change::ReplaceVoters(btreeset! {1, 4}), &[]);
     assert_eq!(stated(&answer(&mut node, &[2, 3])), None);
     assert_eq!(stated(&answer(&mut node, &[4])).expect("begun").to_string(), "{1,2,3}+{1,4}");
 }
@@ -216,10 +218,10 @@ fn a_learner_that_is_to_vote_must_answer_too() {
 #[test]
 fn while_voters_are_asked_another_change_is_refused() {
     let mut node = leader();
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
-    let in_progress = ChangeRefused::InProgress { log_id: origin(), voters: [1, 2].into() };
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
+    let in_progress = ChangeRefused::InProgress { log_id: origin(), voters: btreeset! {1, 2} };
     assert_eq!(refusal(&mut node, learner(4, false)), in_progress);
-    assert_eq!(refusal(&mut node, Change::RemoveNodes([2].into())), in_progress);
+    assert_eq!(refusal(&mut node, Change::RemoveNodes(btreeset! {2})), in_progress);
     answer(&mut node, &[2]);
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
@@ -230,7 +232,7 @@ fn while_voters_are_asked_another_change_is_refused() {
 fn preconditions_must_hold_still_when_the_voters_have_answered() {
     let mut node = leader();
     let expected = ChangePrecondition::LastLog(at(1, 1));
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[expected]);
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[expected]);
     node.engine.propose(1, 1).expect("leads");
     assert_eq!(stated(&answer(&mut node, &[2, 3])), None);
     let refused = refusal_of(&mut node, token);
@@ -240,7 +242,7 @@ fn preconditions_must_hold_still_when_the_voters_have_answered() {
 #[test]
 fn a_node_is_called_unknown_only_when_a_quorum_has_confirmed_the_leader() {
     let mut node = leader();
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([9].into()), &[]);
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {9}), &[]);
     assert_eq!(node.answer(token), None);
     answer(&mut node, &[2]);
     let unknown = ChangeRefused::Invalid(crate::InvalidChange::UnknownNode { id: 9 });
@@ -250,7 +252,7 @@ fn a_node_is_called_unknown_only_when_a_quorum_has_confirmed_the_leader() {
 #[test]
 fn a_leader_that_is_deposed_while_voters_are_asked_has_begun_nothing() {
     let mut node = leader();
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
     node.heartbeat(12, None);
     assert_eq!(refusal_of(&mut node, token), ChangeRefused::NotLeader { leader: None });
 }
@@ -258,7 +260,7 @@ fn a_leader_that_is_deposed_while_voters_are_asked_has_begun_nothing() {
 #[test]
 fn no_change_begins_under_a_leader_that_hands_over_while_voters_are_asked() {
     let mut node = leader();
-    let (token, _) = change_if(&mut node, &Change::RemoveNodes([3].into()), &[]);
+    let (token, _) = change_if(&mut node, &Change::RemoveNodes(btreeset! {3}), &[]);
     let transfer = node.token();
     node.engine.transfer_leader(node.now, transfer, Some(2));
     answer(&mut node, &[2, 3]);
@@ -288,7 +290,7 @@ fn a_change_is_made_only_where_its_preconditions_hold() {
         ChangePrecondition::LastLog(last),
         ChangePrecondition::Leader(last.leader_id),
     ] {
-        let (token, _) = change_if(&mut node, &Change::RemoveVoters([].into()), &[held]);
+        let (token, _) = change_if(&mut node, &Change::RemoveVoters(btreeset! {}), &[held]);
         let position = node.position();
         node.report(2, Some(last), position);
         assert_eq!(
@@ -318,12 +320,12 @@ fn a_node_that_lags_or_does_not_answer_becomes_no_voter() {
     let mut node = leader();
     change(&mut node, learner(4, false));
     spread(&mut node, &[2, 3]);
-    let refused = refusal(&mut node, Change::AddVoters([4].into()));
+    let refused = refusal(&mut node, Change::AddVoters(btreeset! {4}));
     assert_eq!(refused, ChangeRefused::NotCaughtUp { id: 4, matched: None, last: Some(2), reachable: true });
     let mut report = node.report_of(4, Some(at(1, 2)), 1);
     report.reachable = false;
     node.engine.handle_replication_report(node.now, report);
-    let refused = refusal(&mut node, Change::AddVoters([4].into()));
+    let refused = refusal(&mut node, Change::AddVoters(btreeset! {4}));
     assert!(refused.to_string().contains("does not answer"), "{refused}");
 }
 
@@ -333,13 +335,13 @@ fn a_learner_that_keeps_up_with_a_busy_log_has_caught_up_and_one_that_falls_behi
     node.engine.propose(1, 1).expect("leads");
     node.run();
     node.advance(Duration::from_millis(100));
-    let (token, _) = change(&mut node, Change::AddVoters([4].into()));
+    let (token, _) = change(&mut node, Change::AddVoters(btreeset! {4}));
     assert_eq!(outcome(&mut node, token), None, "its last round was short");
     let mut node = with_learner_4();
     node.engine.propose(1, 1).expect("leads");
     node.run();
     node.advance(Duration::from_secs(2));
-    let refused = refusal(&mut node, Change::AddVoters([4].into()));
+    let refused = refusal(&mut node, Change::AddVoters(btreeset! {4}));
     assert!(matches!(refused, ChangeRefused::NotCaughtUp { id: 4, .. }), "{refused}");
 }
 
@@ -361,7 +363,7 @@ fn a_learner_whose_last_round_took_longer_than_an_election_timeout_has_not_caugh
         node.report(4, end, 0);
         node.engine.propose(1, 1).expect("leads");
         node.run();
-        let (token, _) = change(&mut node, Change::AddVoters([4].into()));
+        let (token, _) = change(&mut node, Change::AddVoters(btreeset! {4}));
         assert_eq!(outcome(&mut node, token).is_none(), caught_up, "a round of {millis} ms");
     }
 }
@@ -421,11 +423,11 @@ fn a_promotion_for_which_too_few_answer_waits_for_another_time() {
 #[test]
 fn a_caller_does_not_wait_for_the_question_about_a_promotion() {
     let mut node = about_to_promote_4();
-    change_if(&mut node, &Change::RemoveNodes([4].into()), &[]);
+    change_if(&mut node, &Change::RemoveNodes(btreeset! {4}), &[]);
     assert_eq!(text(&node), "{1,2,3}", "a learner is removed at once");
     assert!(node.engine.timing.leader.asked.is_none(), "and there is no learner to promote");
     let mut node = about_to_promote_4();
-    change_if(&mut node, &Change::RemoveVoters([3].into()), &[]);
+    change_if(&mut node, &Change::RemoveVoters(btreeset! {3}), &[]);
     assert_eq!(stated(&answer(&mut node, &[2])).expect("begun").to_string(), "{1,2,3}+{1,2} learners {4}");
 }
 
@@ -480,7 +482,7 @@ pub(super) fn joint_of(old: &Members, new: &[u64]) -> Members {
 #[test]
 fn a_removed_leader_leads_uncounted_until_that_is_committed_and_then_names_the_best_voter() {
     let mut node = leader();
-    let (token, _) = change(&mut node, Change::RemoveNodes([1].into()));
+    let (token, _) = change(&mut node, Change::RemoveNodes(btreeset! {1}));
     node.flush();
     node.report(2, Some(at(1, 2)), 1);
     assert_eq!(text(&node), "{1,2,3}+{2,3}", "nodes 1 and 2 are one of two new voters");
@@ -505,7 +507,7 @@ fn a_removed_leader_leads_uncounted_until_that_is_committed_and_then_names_the_b
 #[test]
 fn a_removed_node_is_replicated_to_until_it_knows() {
     let mut node = leader();
-    change(&mut node, Change::RemoveNodes([3].into()));
+    change(&mut node, Change::RemoveNodes(btreeset! {3}));
     spread(&mut node, &[2]);
     let session = node.session(3);
     let stops = |commands: &[Cmd]| {
@@ -527,7 +529,7 @@ fn a_removed_node_is_replicated_to_until_it_knows() {
 #[test]
 fn a_removed_node_that_does_not_answer_is_given_up_after_a_time() {
     let mut node = leader();
-    change(&mut node, Change::RemoveNodes([3].into()));
+    change(&mut node, Change::RemoveNodes(btreeset! {3}));
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
     for _ in 0..200 {
@@ -570,7 +572,7 @@ fn a_voter_that_only_an_uncommitted_membership_excludes_still_campaigns() {
 #[test]
 fn a_leader_that_loses_its_title_leaves_the_callers_change_open() {
     let mut node = with_learner_4();
-    let (token, _) = change(&mut node, Change::AddVoters([4].into()));
+    let (token, _) = change(&mut node, Change::AddVoters(btreeset! {4}));
     node.heartbeat(12, None);
     assert_eq!(outcome(&mut node, token), Some(Err(ChangeRefused::LeadershipLost)));
 }
@@ -643,13 +645,13 @@ fn a_vote_or_an_acknowledgement_of_a_wiped_store_is_not_counted() {
 #[test]
 fn a_re_admitted_node_starts_from_nothing() {
     let mut node = leader();
-    change(&mut node, Change::RemoveNodes([3].into()));
+    change(&mut node, Change::RemoveNodes(btreeset! {3}));
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
     let old = node.session(3);
     let admit = |store: u128| {
         let new = NewNode { store_id: StoreId(store), node: (), promote: false };
-        Change::AddLearners([(3, new)].into())
+        Change::AddLearners(btreemap! {3 => new})
     };
     let (_, commands) = change(&mut node, admit(999));
     let started = commands.iter().any(|command| {
@@ -667,7 +669,7 @@ fn a_re_admitted_node_starts_from_nothing() {
 #[test]
 fn a_node_that_is_admitted_again_while_its_removal_is_still_told_stays() {
     let mut node = leader();
-    change(&mut node, Change::RemoveNodes([3].into()));
+    change(&mut node, Change::RemoveNodes(btreeset! {3}));
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
     change(&mut node, learner(3, false));
@@ -692,11 +694,11 @@ fn what_an_earlier_store_of_a_node_answered_and_promised_counts_for_no_later_one
         node.engine.timing.leader.confirmed_at.contains_key(&3)
             && node.engine.timing.leader.promised_until.contains_key(&3)
     );
-    change(&mut node, Change::RemoveNodes([3].into()));
+    change(&mut node, Change::RemoveNodes(btreeset! {3}));
     spread(&mut node, &[2]);
     spread(&mut node, &[2]);
     let new = NewNode { store_id: StoreId(999), node: (), promote: false };
-    change(&mut node, Change::AddLearners([(3, new)].into()));
+    change(&mut node, Change::AddLearners(btreemap! {3 => new}));
     assert!(!node.engine.timing.leader.confirmed_at.contains_key(&3));
     assert!(!node.engine.timing.leader.promised_until.contains_key(&3));
 }
@@ -720,7 +722,7 @@ fn a_heartbeat_for_another_store_of_this_node_is_refused() {
 #[test]
 fn a_read_is_confirmed_by_a_majority_of_both_sets_while_a_change_is_under_way() {
     let mut node = with_learner_4();
-    change(&mut node, Change::ReplaceVoters([1, 4].into()));
+    change(&mut node, Change::ReplaceVoters(btreeset! {1, 4}));
     let token = node.token();
     node.read(vec![token]);
     let position = node.position();

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use maplit::btreeset;
+
 use super::bench::{
     Bench, Cmd, asks, at, config, entries, found, membership_entry, origin, replica, title, voters,
 };
@@ -219,7 +221,7 @@ fn rebuilt(commands: &[Cmd]) -> Vec<(usize, Vec<u64>)> {
 fn a_change_that_concerns_no_task_starts_and_stops_none() {
     let mut node = leader();
     let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::RemoveVoters([3].into()), &[]);
+    node.engine.change_membership(node.now, token, &MembershipChange::RemoveVoters(btreeset! {3}), &[]);
     node.run();
     let commands = answer(&mut node, &[2]);
     assert_eq!(node.engine.membership().membership.to_string(), "{1,2,3}+{1,2}");
@@ -231,7 +233,7 @@ fn a_change_that_concerns_no_task_starts_and_stops_none() {
 fn removed(committed: bool) -> (Bench, u64) {
     let mut node = leader();
     let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::RemoveNodes([3].into()), &[]);
+    node.engine.change_membership(node.now, token, &MembershipChange::RemoveNodes(btreeset! {3}), &[]);
     node.run();
     answer(&mut node, &[2]);
     node.flush();
@@ -326,7 +328,7 @@ fn a_removed_node_is_given_up_exactly_when_its_time_is_over_and_then_nothing_is_
     node.report(2, first, 1);
     node.report(3, first, 1);
     let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::RemoveNodes([4].into()), &[]);
+    node.engine.change_membership(node.now, token, &MembershipChange::RemoveNodes(btreeset! {4}), &[]);
     node.run();
     answer(&mut node, &[2, 3]);
     node.flush();

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
+use maplit::btreeset;
+
 use super::bench::{
     Bench, Entry, Members, asks, at, config, entries, found, membership_entry, origin, replica, title, voters,
 };
@@ -60,7 +62,7 @@ fn entries_with_gaps_falling_leaders_or_leaders_above_the_vote_are_refused() {
 
 #[test]
 fn a_membership_that_is_none_is_refused() {
-    let unknown: Members = serde_membership(vec![BTreeSet::from([1, 9])]);
+    let unknown: Members = serde_membership(vec![btreeset! {1, 9}]);
     let empty: Members = serde_membership(vec![BTreeSet::new()]);
     let nothing = Members::default();
     let mut node = Bench::node(1, &[1, 2, 3], &[]);

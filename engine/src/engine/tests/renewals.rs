@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use maplit::btreeset;
+
 use super::bench::{Bench, Cmd, config, found, origin, replica, title, voters};
 use crate::{
     Command, Membership, Promised, ReplicationReport, RestartState, ServerState, StoredMembership, Vote,
@@ -132,7 +134,7 @@ fn a_leader_that_campaigns_again_does_not_lead_below_a_vote_by_which_it_was_refu
 #[test]
 fn the_only_voter_needs_no_promise_to_reach_a_learner_with_a_greater_vote() {
     let nodes = voters(&[1, 3]).nodes().clone();
-    let membership = Membership::unchecked_of(vec![[1].into()], nodes, [1, 3]);
+    let membership = Membership::unchecked_of(vec![btreeset! {1}], nodes, [1, 3]);
     let memberships = vec![StoredMembership::new(origin(), membership)];
     let mut node = Bench::with(config(1), RestartState { memberships, ..found(&[1], &[]) });
     node.deadline();

@@ -1,7 +1,7 @@
 //! Tests of nodes that return or join during membership changes: what they know about themselves, and how others treat
 //! them.
 
-use std::collections::BTreeSet;
+use maplit::btreeset;
 
 use super::bench::{
     Bench, Cmd, Entry, at, config, entries, found, membership_entry, origin, replica, title, voters,
@@ -118,7 +118,7 @@ fn a_node_that_is_being_caught_up_was_not_removed() {
 fn a_joint_membership_whose_new_voters_would_not_all_remain_is_refused() {
     let mut node = Bench::node(3, &[1, 2, 3], &[]);
     let old = voters(&[1, 2, 3]);
-    let new = BTreeSet::from([2, 3]);
+    let new = btreeset! {2, 3};
     let sets = vec![old.voters()[0].clone(), new];
     // At the end of this change, node 3 would be a voter without an address.
     let lie = Membership::unchecked_of(sets, old.nodes().clone(), [2]);
@@ -134,7 +134,7 @@ fn that_a_change_is_made_already_is_said_only_by_who_is_known_to_lead_still() {
         node.flush();
         node.report(2, Some(at(1, 1)), 1);
         let token = node.token();
-        node.engine.change_membership(node.now, token, &MembershipChange::AddVoters([3].into()), &[]);
+        node.engine.change_membership(node.now, token, &MembershipChange::AddVoters(btreeset! {3}), &[]);
         let commands: Vec<Cmd> = node.run();
         assert!(!commands.iter().any(|c| matches!(c, Command::AppendOwnEntry { .. })), "nothing is written");
         assert_eq!(node.answer(token), None, "another may lead by now, and have removed node 3");

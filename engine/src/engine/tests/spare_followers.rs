@@ -1,7 +1,8 @@
 //! Tests of spare followers: who gets a batch at once, and when the others get it.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
+
+use maplit::btreeset;
 
 use super::bench::{Bench, Cmd};
 use crate::{Command, MembershipChange, ReplicationReport};
@@ -152,7 +153,7 @@ fn no_follower_is_spare_while_the_voters_change() {
     let mut node = leader(&[1, 2, 3], &[2, 3]);
     assert_eq!(write(&mut node, 1), [3]);
     let (before, token) = (node.engine.last_log_id(), node.token());
-    let change = MembershipChange::RemoveVoters(BTreeSet::from([2]));
+    let change = MembershipChange::RemoveVoters(btreeset! {2});
     node.engine.force_membership_change(node.now, token, &change, &[]);
     assert!(node.engine.membership().membership.is_joint());
     assert!(!node.engine.is_spare(&3));

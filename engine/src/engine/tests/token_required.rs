@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use maplit::btreemap;
+
 use super::bench::{Bench, at, replica};
 use super::changes::{leader, outcome, refusal_of, spread};
 use crate::{ChangePrecondition, ChangeRefused, ClusterVersion, MembershipChange, NewNode};
@@ -55,7 +57,7 @@ fn it_needs_the_version_and_the_membership_that_the_caller_has_seen() {
 #[test]
 fn changes_of_the_members_keep_it() {
     let mut node = raised(true);
-    let admit = [(4, NewNode { store_id: replica(4).store_id, node: (), promote: true })].into();
+    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: true }};
     let token = node.token();
     node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
     node.run();

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use maplit::btreemap;
+
 use super::bench::{Bench, at, membership_entry, origin, replica, voters};
 use super::changes::{leader, outcome, refusal_of, spread};
 use crate::{AppendResult, ChangeRefused, ClusterVersion, MembershipChange, NewNode, ReplicationReport};
@@ -30,7 +32,7 @@ fn the_version_is_raised_by_a_committed_entry_and_later_changes_keep_it() {
     assert_eq!(outcome(&mut node, token), Some(Ok(at(1, 2))));
     assert_eq!(version(&node), STATED);
 
-    let admit = [(4, NewNode { store_id: replica(4).store_id, node: (), promote: true })].into();
+    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: true }};
     let token = node.token();
     node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
     node.run();
@@ -47,7 +49,7 @@ fn a_member_that_does_not_know_the_version_or_does_not_answer_keeps_it_down() {
     let mut node = leader();
     let token = raise(&mut node, Some(STATED), &[(2, FIRST)]);
     let refused = refusal_of(&mut node, token);
-    let behind = [(2, Some(FIRST)), (3, None)].into();
+    let behind = btreemap! {2 => Some(FIRST), 3 => None};
     assert_eq!(refused, ChangeRefused::MembersBehind { to: STATED, behind });
     assert!(refused.to_string().contains("node 2 knows versions up to 4"), "{refused}");
 
@@ -55,7 +57,7 @@ fn a_member_that_does_not_know_the_version_or_does_not_answer_keeps_it_down() {
     node.engine.handle_replication_report(node.now, silent);
     node.run();
     let token = raise(&mut node, None, &[(2, STATED), (3, STATED)]);
-    let behind = [(3, None)].into();
+    let behind = btreemap! {3 => None};
     assert_eq!(refusal_of(&mut node, token), ChangeRefused::MembersBehind { to: STATED, behind });
     assert_eq!(version(&node), FIRST);
 }
@@ -69,14 +71,14 @@ fn an_agreed_version_needs_no_answer_of_those_who_formed_the_cluster_but_of_all_
         token
     };
     let mut node = leader();
-    let admit = [(4, NewNode { store_id: replica(4).store_id, node: (), promote: false })].into();
+    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: false }};
     let token = node.token();
     node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
     node.run();
     spread(&mut node, &[2, 3, 4]);
 
     let token = agree(&mut node, &[(2, FIRST)]);
-    let behind = [(2, Some(FIRST)), (4, None)].into();
+    let behind = btreemap! {2 => Some(FIRST), 4 => None};
     assert_eq!(refusal_of(&mut node, token), ChangeRefused::MembersBehind { to: STATED, behind });
     agree(&mut node, &[(4, STATED)]);
     assert_eq!(version(&node), STATED);
