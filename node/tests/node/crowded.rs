@@ -5,10 +5,11 @@ use std::path::Path;
 use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::{self, Router};
 use openraft_node::{Node, RecoveryError, Survivor, WriteError};
+use openraft_test_support::ports::addresses;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::shared::{Words, addresses, end};
+use crate::shared::{Words, end};
 
 async fn three(dir: &Path) -> Vec<Node<Words>> {
     let (cluster, mut nodes) = (addresses(3), Vec::new());
