@@ -5,6 +5,10 @@ use openraft_engine::BasicNode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// The group that every node has.
+#[cfg(feature = "sled")]
+pub(crate) const GROUP: u64 = 0;
+
 /// What this crate requires of an application's types, in addition to `RaftTypeConfig`: node ids are `u64`, the
 /// membership has the address of each node, and replies can be serialised, because the leader may have to send them to
 /// the node that was asked. Every type that meets this implements the trait. By default, the types of

@@ -12,7 +12,7 @@ use openraft_engine::{ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::pipe::CHUNK_BYTES;
+use crate::app::pipe::CHUNK_BYTES;
 
 /// The first line of every backup of this format.
 const FIRST_LINE: &str = "openraft backup 1\n";

@@ -10,8 +10,9 @@ use openraft_storage_sled::{SledOptions, SledStore, SnapshotWriter};
 
 use super::target::Target;
 use super::{Backup, BackupError, blocking};
-use crate::any_types::AnyTypes;
-use crate::{GROUP, check};
+use crate::builder::check;
+use crate::offline::any_types::AnyTypes;
+use crate::parts::GROUP;
 
 /// How many pieces of the file are read ahead of the store.
 const PIECES_AHEAD: usize = 4;

@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use openraft_adapters::{Snapshot, StorageError};
+use openraft_client::Consistency;
 use openraft_engine::LogIdOptionExt;
 
 use super::BackupError;
 use super::format::{Head, encoded};
-use crate::{Consistency, NodeTypeConfig, RaftNode};
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
 
 /// How long to wait before looking again whether a snapshot is done.
 const PAUSE: Duration = Duration::from_millis(100);

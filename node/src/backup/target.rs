@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use openraft_storage_sled::{OpenError, SledStore};
 
 use super::BackupError;
-use crate::any_types::AnyTypes;
-use crate::files::{create_dir, remove, sync_dir};
+use crate::offline::any_types::AnyTypes;
+use crate::offline::files::{create_dir, remove, sync_dir};
 
 const UNFINISHED: &str = "unfinished-restore";
 /// The file in [`UNFINISHED`] that lists what is moved up, one name in a line.

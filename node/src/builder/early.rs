@@ -19,9 +19,11 @@ use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls}
 use tokio::sync::watch;
 use tower_service::Service;
 
-use crate::access::{Admitted, Gate, Probe};
-use crate::served::{json, refusal};
-use crate::{NodeStatus, NodeTypeConfig};
+use crate::http::access::probes::Probe;
+use crate::http::access::{Admitted, Gate};
+use crate::http::served::{json, refusal};
+use crate::observe::status::NodeStatus;
+use crate::parts::NodeTypeConfig;
 
 const STARTING: &str = "it is starting, and waits for a snapshot";
 

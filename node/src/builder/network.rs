@@ -8,9 +8,8 @@ use openraft_engine::BasicNode;
 use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet};
 
 use super::Settings;
-use crate::NodeTypeConfig;
-use crate::parts::NodeNetwork;
-use crate::token_required::TokenNetwork;
+use crate::parts::{NodeNetwork, NodeTypeConfig};
+use crate::token::requirement::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {
     /// Carries the messages of the group 0, and those to form and to join a cluster.

@@ -13,27 +13,31 @@ use openraft_core::join::{Admission, Joining};
 use openraft_core::{Fatal, Raft, RaftParts};
 use openraft_engine::BasicNode;
 use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget, Standing};
-use openraft_network_http::{Dns, HttpNetwork, Listeners, Resolver, ServerParts, Tls, TlsMode};
+use openraft_network_http::{Dns, HttpNetwork, Listeners, Resolver, Role, ServerParts, Tls, TlsMode};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use super::early::Early;
 use super::network::Network;
-use super::{GroupParts, OfParts, Settings};
-use crate::access::{Gate, Origins};
-use crate::arrival::{Arrival, Surroundings, Waiting};
-use crate::bodies::{self, Room};
+use super::{GroupParts, OfParts, Settings, check};
+use crate::arrival::rejoining::{Note, Rejoining};
+use crate::arrival::task::{Arrival, Surroundings, Waiting};
+use crate::arrival::versions::Versions;
 use crate::dials::Dials;
-use crate::forward::Forwarder;
+use crate::error::StartError;
+use crate::host::replica::{OwnGroup, Replica, WhichGroup};
 use crate::host::{Host, Open, Phase, ServerTask};
-use crate::metrics::Counters;
-use crate::rejoining::{Note, Rejoining};
-use crate::replica::{OwnGroup, Replica, WhichGroup};
-use crate::served::{Served, largest_order};
-use crate::status::DiskCounters;
-use crate::token_required::{self, Requirement};
-use crate::versions::Versions;
-use crate::{NodeStatus, NodeTypeConfig, RaftNode, Role, StartError, check};
+use crate::http::access::Gate;
+use crate::http::access::origins::Origins;
+use crate::http::bodies;
+use crate::http::bodies::room::Room;
+use crate::http::served::{Served, largest_order};
+use crate::observe::metrics::Counters;
+use crate::observe::status::{DiskCounters, NodeStatus};
+use crate::order::forward::Forwarder;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+use crate::token::requirement::{self, Requirement};
 
 /// Where a node is.
 struct Addresses {
@@ -388,12 +392,12 @@ impl<C: NodeTypeConfig> Starting<C> {
             settings.routes.router(node, has_monitors)
         };
         #[cfg(not(feature = "routes"))]
-        let rest = crate::served::Bare::new(node);
+        let rest = crate::http::served::Bare::new(node);
         network.slot.set(Arc::new(node.raft().clone()));
-        token_required::guard_data(node.raft(), &network.slot);
+        requirement::guard_data(node.raft(), &network.slot);
         match settings.token {
-            Some(_) => env.spawn("token", token_required::demand_when_required(node, network.slot.clone())),
-            None => env.spawn("token", token_required::stop_when_required(node)),
+            Some(_) => env.spawn("token", requirement::demand_when_required(node, network.slot.clone())),
+            None => env.spawn("token", requirement::stop_when_required(node)),
         };
         let open_to = open_to(settings.tls.as_ref(), settings.token.is_some());
         let parts = ServerParts {

@@ -16,11 +16,11 @@ use super::judge::{Complaints, Stay, Transfers};
 use super::knowledge::{Dial, Heard};
 use super::ties::{Led, Ties};
 use super::{Dials, Report};
-use crate::census::named;
-use crate::forward::Forwarder;
 use crate::host::Phase;
-use crate::raft_node::WeakNode;
-use crate::{NodeTypeConfig, RaftNode};
+use crate::members::census::named;
+use crate::order::forward::Forwarder;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::{RaftNode, WeakNode};
 
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const CALM: Duration = Duration::from_secs(3);
@@ -277,7 +277,7 @@ mod tests {
         let no_token = r#"{"code":"unauthorized","message":"it requires its token"}"#;
         for (server, failure) in [
             (node(2, 5), None),
-            (Router::new().fallback(crate::admin::unknown_route), None),
+            (Router::new().fallback(crate::http::admin::unknown_route), None),
             (other(StatusCode::NOT_FOUND, ""), None),
             (node(3, 5), Some("of node 3")),
             (node(2, 6), Some("not in this cluster")),

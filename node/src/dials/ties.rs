@@ -7,7 +7,8 @@ use openraft_core::RaftMetrics;
 use openraft_engine::{LogId, Vote};
 use openraft_multi::GroupStatus;
 
-use crate::{NodeTypeConfig, RaftNode};
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
 
 #[derive(Default)]
 pub(super) struct Ties {

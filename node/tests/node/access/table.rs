@@ -226,7 +226,7 @@ async fn the_table_has_every_route_of_the_library() {
     let admin = format!("{:?}", node.raft_node().admin_routes());
     let admin = admin.split_once("fallback_router").unwrap().0;
     let mut paths: BTreeSet<_> = paths_after(admin, ": \"").map(|path| format!("/node/v1{path}")).collect();
-    let clients = include_str!("../../../src/clients.rs");
+    let clients = include_str!("../../../src/http/clients.rs");
     paths.extend(paths_after(clients, ".route(\"").map(|path| format!("/node/v1/app{path}")));
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let library = sources(&root.join("src")) + &sources(&root.join("../network-http/src"));

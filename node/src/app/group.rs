@@ -1,0 +1,162 @@
+//! `Group`: writes to one group and reads from it, through this node's replica. [`Node`](crate::Node) uses it for the group 0.
+
+use std::fmt;
+
+use openraft_adapters::ClientSession;
+use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
+use openraft_core::{Fatal, Raft};
+
+use super::shared::SharedApp;
+use super::types::NodeTypes;
+use crate::error::ReadyError;
+use crate::observe::status::NodeStatus;
+use crate::raft_node::RaftNode;
+
+/// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being removed.
+pub struct Group<A: Protocol> {
+    node: RaftNode<NodeTypes<A>>,
+    state: SharedApp<A>,
+}
+
+impl<A: Protocol> Clone for Group<A> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), state: self.state.clone() }
+    }
+}
+
+impl<A: Protocol> fmt::Debug for Group<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Group({} on {})", self.id(), self.node.replica())
+    }
+}
+
+impl<A: Protocol> Group<A> {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>) -> Self {
+        Self { node, state }
+    }
+
+    pub(crate) fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
+        &self.node
+    }
+
+    /// The number of the group.
+    pub fn id(&self) -> u64 {
+        self.node.replica.group().unwrap_or(0)
+    }
+
+    /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to the leader.
+    ///
+    /// # Errors
+    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the write may still take effect.
+    pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        self.node.write(command).await.map(|written| written.reply)
+    }
+
+    /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its cluster has.
+    ///
+    /// # Errors
+    /// Like [`RaftNode::open_session`].
+    pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
+        self.node.open_session().await
+    }
+
+    /// Writes a command in a client session of this group; see [`RaftNode::write_in_session`].
+    ///
+    /// # Errors
+    /// Like [`RaftNode::write_in_session`].
+    pub async fn write_in_session(
+        &self,
+        session: ClientSession,
+        command: A::Command,
+    ) -> Result<A::Reply, WriteError> {
+        self.node.write_in_session(session, command).await.map(|written| written.reply)
+    }
+
+    /// Waits until this replica is a member and knows a leader.
+    ///
+    /// # Errors
+    /// If this can no longer happen.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn ready(&self) -> Result<(), ReadyError> {
+        self.node.ready().await
+    }
+
+    /// Waits until this replica has stopped, and returns the reason, for example that the application panicked. It is
+    /// [`Fatal::Stopped`] if the replica was removed, or the node was shut down.
+    pub async fn stopped(&self) -> Fatal {
+        self.node.stopped().await
+    }
+
+    /// Waits until the node of this replica begins to shut down; see [`RaftNode::closing`].
+    pub async fn closing(&self) {
+        self.node.closing().await;
+    }
+
+    /// The state of this replica, and of its group as far as it knows.
+    pub fn status(&self) -> NodeStatus {
+        self.node.status()
+    }
+
+    /// Removes the replica of the node `id` from the group. That node then removes its data.
+    ///
+    /// # Errors
+    /// Like [`RaftNode::remove_member`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the member may still be removed.
+    pub async fn remove_member(&self, id: u64) -> Result<(), WriteError> {
+        self.node.remove_member(id).await
+    }
+
+    /// Removes the replica of the node `id`, even if the remaining voters do not answer; see [`RaftNode::force_remove_member`].
+    ///
+    /// # Errors
+    /// Like [`RaftNode::force_remove_member`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the member may still be removed.
+    pub async fn force_remove_member(&self, id: u64) -> Result<(), WriteError> {
+        self.node.force_remove_member(id).await
+    }
+
+    /// Asks the leader of the group to hand over to the voter `to`; see [`RaftNode::transfer_leader`].
+    ///
+    /// # Errors
+    /// Like [`RaftNode::transfer_leader`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the transfer may still take place.
+    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
+        self.node.transfer_leader(to).await
+    }
+
+    /// The handle to Raft itself, for example for metrics.
+    pub fn raft(&self) -> &Raft<NodeTypes<A>> {
+        self.node.raft()
+    }
+}
+
+impl<A: App> Group<A> {
+    /// Answers a query from this replica's state, as soon as it is as new as `consistency` requires.
+    ///
+    /// # Errors
+    /// Like [`Node::read`](crate::Node::read).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
+        self.node.confirm_read(consistency).await?;
+        Ok(self.state.query(query).await)
+    }
+
+    /// Calls `look` with the present state of this replica. The state may be old. Like
+    /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are applied.
+    pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
+        look(&self.state.read())
+    }
+}

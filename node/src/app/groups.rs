@@ -1,0 +1,275 @@
+//! The groups of a node: partitions of the application's data, each with a log, a leader and members of its own.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use litemap::LiteMap;
+use openraft_client::{App, Protocol};
+use openraft_engine::BasicNode;
+use openraft_multi::{GroupError, GroupReplica, GroupStatus, MultiRaft, Standing, StateMachines};
+use serde::{Deserialize, Serialize};
+
+use super::group::Group;
+use super::machine::AppMachine;
+use super::shared::{SharedApp, WeakShared};
+use super::types::NodeTypes;
+use crate::builder::check;
+use crate::host::replica::Replica;
+use crate::members::misfit;
+use crate::observe::status::role_of;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// Why a node without a directory cannot keep the data of a replica that it drops.
+#[cfg(any(feature = "sled", feature = "routes"))]
+pub(crate) const DISCARDS_ITSELF: &str =
+    "this node has stores of its own: its program must call MultiRaft::discard";
+
+/// The states of the groups, as long as their replicas run.
+pub(crate) struct States<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
+
+impl<A: Protocol> Clone for States<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<A: Protocol> States<A> {
+    pub(crate) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LiteMap<u64, WeakShared<A>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<A: App> States<A> {
+    /// Makes the state machine of each group, and keeps its state here.
+    pub(crate) fn machines(&self) -> StateMachines<NodeTypes<A>> {
+        let states = self.clone();
+        Box::new(move |group, snapshots| {
+            let state = SharedApp::new();
+            let mut all = states.lock();
+            // Clean up only now and then, because there may be thousands of groups.
+            if all.len().is_power_of_two() {
+                all.retain(|_, state| state.upgrade().is_some());
+            }
+            all.insert(group, state.downgrade());
+            Box::new(AppMachine::new(state, snapshots))
+        })
+    }
+}
+
+/// The groups of a node, besides the one that every node has. A group has the same application, with a state of its own: a
+/// partition of the data, for example. It has its own log and leader, and only the nodes that joined it are members. All groups
+/// share the node's port, its connections and its directory. After a restart, they come back by themselves.
+///
+/// ```no_run
+/// # use openraft_node::{App, Consistency, Node};
+/// # async fn run<A: App<Command = u64>>(first: Node<A>, second: Node<A>) -> Result<(), Box<dyn std::error::Error>> {
+/// // On one node:
+/// let seven = first.groups().lead(7).await?;
+/// seven.write(5).await?;
+/// // On another one:
+/// let seven = second.groups().join(7, [first.address()]).await?;
+/// seven.write(5).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A node must have formed or joined its cluster before other nodes can join its groups.
+pub struct Groups<A: Protocol> {
+    node: RaftNode<NodeTypes<A>>,
+    states: States<A>,
+}
+
+impl<A: Protocol> fmt::Debug for Groups<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Groups").field(&self.node.groups()).finish()
+    }
+}
+
+impl<A: Protocol> Groups<A> {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, states: States<A>) -> Self {
+        Self { node, states }
+    }
+
+    fn multi(&self) -> Result<MultiRaft<NodeTypes<A>>, GroupError> {
+        self.node.groups().ok_or(GroupError::Stopped)
+    }
+
+    /// Creates a group with this node as its only member. If this node has a replica of the group already, returns that one.
+    /// So a program may call this at every start. If the replica has lost its snapshot, this waits until another member sends one.
+    ///
+    /// The node first asks the other members of the cluster whether they have a group with this number. It waits at most a second
+    /// for those that do not answer. If only they have the group, this creates a twin: see [`MultiRaft::lead`].
+    ///
+    /// # Errors
+    /// [`GroupError::Exists`] if another member has the group, or this node has left it: [`join`](Self::join) it then. For the
+    /// others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the group is created anyway.
+    pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
+        self.multi()?.lead(group).await?;
+        self.found(group)
+    }
+
+    /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is enough; if there are
+    /// none, all nodes of the cluster are asked. The replica becomes a voter by itself as soon as it has caught up. This may
+    /// take any time, for example while no member runs: use a timeout of your own. If this node has a replica of the group
+    /// already, returns that one.
+    ///
+    /// # Errors
+    /// See [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave) ends this.
+    pub async fn join<S: Into<String>>(
+        &self,
+        group: u64,
+        members: impl IntoIterator<Item = S>,
+    ) -> Result<Group<A>, GroupError> {
+        let mut members: Vec<BasicNode> = members.into_iter().map(BasicNode::new).collect();
+        for member in &members {
+            check::reachable("a member", &member.addr)
+                .map_err(|error| GroupError::Refused { group, reason: error.to_string() })?;
+        }
+        if members.is_empty() {
+            let metrics = self.node.raft().metrics();
+            let metrics = metrics.borrow();
+            let nodes = metrics.membership.membership.nodes().iter();
+            members = nodes.filter(|(id, _)| **id != metrics.id).map(|(_, node)| node.node.clone()).collect();
+        }
+        self.multi()?.join(group, members).await?;
+        self.found(group)
+    }
+
+    /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot leave:
+    /// [`destroy`](Self::destroy) the group instead.
+    ///
+    /// # Errors
+    /// See [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the node leaves anyway.
+    pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
+        self.multi()?.leave(group).await
+    }
+
+    /// Ends a group and removes its data on all nodes. Its number is refused from then on.
+    ///
+    /// # Errors
+    /// See [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the group may still be destroyed.
+    pub async fn destroy(&self, group: u64) -> Result<(), GroupError> {
+        self.multi()?.destroy(group).await
+    }
+
+    /// This node's replica of a group.
+    pub fn get(&self, group: u64) -> Option<Group<A>> {
+        let node = self.node.of_group(group)?;
+        let state = self.states.lock().get(&group)?.upgrade()?;
+        Some(Group::of(node, state))
+    }
+
+    fn found(&self, group: u64) -> Result<Group<A>, GroupError> {
+        if let Some(cause) = self.multi()?.replica(group).and_then(|replica| replica.failure()) {
+            return Err(GroupError::Failed { group, reason: cause.to_string() });
+        }
+        self.get(group).ok_or(GroupError::NoReplica { group })
+    }
+
+    /// All groups of which this node has a replica.
+    pub fn list(&self) -> Vec<GroupInfo> {
+        self.node.group_list()
+    }
+
+    /// A number that changes when the groups of this node, their leaders or their members do: see [`MultiRaft::revision`].
+    pub fn revision(&self) -> u64 {
+        self.node.groups().map_or(0, |groups| groups.revision())
+    }
+}
+
+/// The status of a node's replica of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupInfo {
+    /// The number of the group.
+    pub group: u64,
+    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or has stopped by itself, and `destroyed` if the group has ended.
+    pub role: String,
+    /// The term of the replica's current vote.
+    pub term: u64,
+    /// The node that leads, as far as this replica knows.
+    pub leader: Option<u64>,
+    /// The nodes with a vote.
+    pub voters: Vec<u64>,
+    /// The nodes without a vote.
+    pub learners: Vec<u64>,
+    /// The last entry that this replica has applied.
+    pub applied_index: Option<u64>,
+    /// What the replica waits for, or why it does not run.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub waiting_for: String,
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it needs a store for groups
+    /// and the network over HTTP/2.
+    pub fn groups(&self) -> Option<MultiRaft<C>> {
+        self.host().groups()
+    }
+
+    /// The status of each of this node's groups.
+    pub fn group_list(&self) -> Vec<GroupInfo> {
+        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
+        groups.into_iter().map(|(group, status)| info(group, status)).collect()
+    }
+
+    /// This node's replica of `group`. It does not keep the node running.
+    pub(crate) fn of_group(&self, group: u64) -> Option<Self> {
+        Some(Self { replica: Arc::new(Replica::of_group(&self.replica.host, group)?) })
+    }
+}
+
+pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
+    let of_role = |role: &str, waiting_for: String| GroupInfo {
+        group,
+        role: role.to_owned(),
+        waiting_for,
+        ..GroupInfo::default()
+    };
+    let replica = match status {
+        GroupStatus::Running(replica) => replica,
+        GroupStatus::Failed { reason } => return of_role("failed", reason),
+        _ => return of_role("destroyed", String::new()),
+    };
+    let failure = replica.failure();
+    let GroupReplica { raft, standing, waiting, .. } = replica;
+    let standing = standing.borrow().clone();
+    match standing {
+        _ if failure.is_some() => {}
+        Standing::Arriving => return of_role("joining", waiting.borrow().clone()),
+        Standing::Excluded(reason) => return of_role("excluded", reason),
+        Standing::Member => {}
+    }
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    let membership = &metrics.membership.membership;
+    let voters = membership.voter_ids();
+    let (role, waiting_for) = match failure {
+        Some(cause) => ("failed", cause.to_string()),
+        None => (role_of(&metrics), misfit::advice(&metrics, Some(group)).unwrap_or_default()),
+    };
+    GroupInfo {
+        term: metrics.vote.term,
+        leader: metrics.current_leader,
+        learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
+        voters: voters.into_iter().collect(),
+        applied_index: metrics.applied.map(|log_id| log_id.index),
+        ..of_role(role, waiting_for)
+    }
+}

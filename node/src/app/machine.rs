@@ -1,0 +1,391 @@
+//! `AppMachine`: the state machine for an [`App`], with its snapshots in a store.
+//!
+//! The state is only in memory. The log and the current snapshot are durable: a start restores the snapshot, and the
+//! core applies the entries after it again. The snapshot also contains the log id up to which it is applied. So after a
+//! crash, the two always fit together.
+//!
+//! In front of the application's state, a snapshot has the client sessions, if the version of the cluster knows them.
+
+use std::any::Any;
+use std::fmt::{Debug, Display};
+use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+use openraft_adapters::{
+    ClientSessions, Entry, EntryPayload, EntryRange, LogIdOf, RaftStateMachine, SessionResult, Snapshot,
+    SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
+    StoredMembershipOf, panic_text,
+};
+use openraft_client::App;
+use openraft_engine::ClusterVersion;
+use tokio::task::JoinHandle;
+
+use super::pipe;
+use super::shared::SharedApp;
+use super::types::NodeTypes;
+
+pub(crate) struct AppMachine<A: App> {
+    state: SharedApp<A>,
+    snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    last_applied: Option<LogIdOf<NodeTypes<A>>>,
+    sessions: ClientSessions<NodeTypes<A>>,
+    /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program do not
+    /// change while it runs, so one test is enough.
+    read_back: Arc<AtomicBool>,
+}
+
+impl<A: App> AppMachine<A> {
+    pub(crate) fn new(state: SharedApp<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
+        let sessions = ClientSessions::new();
+        Self { state, snapshots, last_applied: None, sessions, read_back: Arc::default() }
+    }
+
+    async fn restore(&mut self, snapshot: Snapshot<NodeTypes<A>>) -> Result<(), StorageError> {
+        let (sessions, restored) = read(&snapshot).await?;
+        self.state.replace(restored).await;
+        self.sessions = sessions;
+        self.last_applied = snapshot.meta.last_log_id;
+        Ok(())
+    }
+
+    /// Applies the entries in order with `apply`, and returns what it returns.
+    async fn apply_by<T: Send + 'static>(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+        apply: Apply<A, T>,
+    ) -> Vec<T> {
+        // If this panics, the state machine is not used again.
+        let (mut sessions, mut last_applied) = (std::mem::take(&mut self.sessions), self.last_applied);
+        let applying = self.state.change(move |state| {
+            let mut results = Vec::with_capacity(entries.len());
+            for entry in entries.iter() {
+                results.extend(apply(&mut sessions, state, entry));
+                last_applied = Some(entry.log_id);
+            }
+            (results, sessions, last_applied)
+        });
+        let results;
+        (results, self.sessions, self.last_applied) = applying.await;
+        results
+    }
+}
+
+/// Applies one entry, and returns its result if it has one.
+type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
+
+fn remedy(id: &str) -> String {
+    format!(
+        "restoring snapshot {id:?}: App::restore must read what App::snapshot wrote, also what an earlier version of the \
+         program wrote; run that version, or fix restore"
+    )
+}
+
+fn unrestorable() -> &'static str {
+    "reading back the snapshot that was just written, which App::restore must do before the log may be purged for it,"
+}
+
+/// Calls `App::apply`.
+fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Command) -> A::Reply {
+    let applied = catch_unwind(AssertUnwindSafe(|| state.apply(log_id, command)));
+    applied.unwrap_or_else(|panic| fail_apply(log_id, command, &*panic))
+}
+
+/// Continues the panic of `App::apply`, with a message that names the entry and says what to do.
+fn fail_apply(log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
+    let mut shown = format!("{command:?}");
+    if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARS) {
+        shown.truncate(end);
+        shown.push('…');
+    }
+    resume_unwind(Box::new(format!(
+        "App::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every start, on every node: \
+         run a program whose apply answers this command instead; the log is kept",
+        panic_text(panic)
+    )))
+}
+
+/// How many characters of the command this message shows.
+const SHOWN_CHARS: usize = 200;
+
+/// Reads the content of a snapshot that was written under a membership of this version.
+fn decode<A: App>(
+    version: ClusterVersion,
+    input: &mut dyn Read,
+) -> io::Result<(ClientSessions<NodeTypes<A>>, A)> {
+    let mut sessions = ClientSessions::new();
+    sessions.read(version, input)?;
+    Ok((sessions, A::restore(input)?))
+}
+
+/// Checks that [`decode`] would succeed.
+fn check<A: App>(version: ClusterVersion, input: &mut dyn Read) -> io::Result<()> {
+    ClientSessions::<NodeTypes<A>>::new().read(version, input)?;
+    A::check_snapshot(input)
+}
+
+/// Restores the client sessions and the state from a snapshot.
+async fn read<A: App>(
+    snapshot: &Snapshot<NodeTypes<A>>,
+) -> Result<(ClientSessions<NodeTypes<A>>, A), StorageError> {
+    let Snapshot { meta, source } = snapshot;
+    let (chunks, mut reader) = pipe::reader();
+    let version = meta.membership.membership.version();
+    let restoring = tokio::task::spawn_blocking(move || decode(version, &mut reader));
+    let mut offset = 0;
+    let mut failed = None;
+    while offset < source.len() {
+        let piece = match source.read_at(offset, pipe::CHUNK_BYTES).await {
+            Ok(piece) if !piece.is_empty() => piece,
+            Ok(_) => {
+                let ends = format!("its content ends at byte {offset} of {}", source.len());
+                failed = Some(StorageError::message(remedy(&meta.snapshot_id), ends));
+                break;
+            }
+            Err(error) => {
+                failed = Some(error);
+                break;
+            }
+        };
+        offset += piece.len() as u64;
+        if chunks.send(Ok(piece)).await.is_err() {
+            // `restore` has returned before the end of the content. Its result is read below.
+            break;
+        }
+    }
+    if failed.is_some() {
+        // Let `restore` fail too, so that it does not take the first part of the content for all of it. Sending fails
+        // if it has already returned.
+        let _ = chunks.send(Err(io::Error::other("the snapshot cannot be read to its end"))).await;
+    }
+    drop(chunks);
+    let restored = restoring.await;
+    match (failed, restored) {
+        (Some(error), _) => Err(error),
+        (None, Ok(Ok(restored))) => Ok(restored),
+        (None, Ok(Err(error))) => Err(StorageError::new(remedy(&meta.snapshot_id), &error)),
+        (None, Err(panic)) => Err(StorageError::new(remedy(&meta.snapshot_id), &panic)),
+    }
+}
+
+#[async_trait]
+impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
+    async fn last_applied(&mut self) -> Result<Option<LogIdOf<NodeTypes<A>>>, StorageError> {
+        if let Some(snapshot) = self.snapshots.current() {
+            self.restore(snapshot).await?;
+        }
+        Ok(self.last_applied)
+    }
+
+    async fn apply(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Vec<A::Reply>, StorageError> {
+        let apply: Apply<A, _> = |_, state, entry| match &entry.payload {
+            EntryPayload::Normal(command) => Some(execute(state, entry.log_id, command)),
+            _ => None,
+        };
+        Ok(self.apply_by(entries, apply).await)
+    }
+
+    fn keeps_sessions(&self) -> bool {
+        true
+    }
+
+    async fn apply_in_sessions(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+    ) -> Result<Vec<SessionResult<NodeTypes<A>>>, StorageError> {
+        let apply: Apply<A, _> =
+            |sessions, state, entry| sessions.apply(entry, |command| execute(state, entry.log_id, command));
+        Ok(self.apply_by(entries, apply).await)
+    }
+
+    async fn snapshot_builder(
+        &mut self,
+        membership: StoredMembershipOf<NodeTypes<A>>,
+    ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
+        let last_log_id = self.last_applied;
+        let snapshot_id = last_log_id.map_or("empty".to_owned(), |id| id.to_string());
+        let view = self.state.view().await;
+        Ok(Box::new(Builder {
+            view,
+            sessions: self.sessions.clone(),
+            meta: SnapshotMetaOf::<NodeTypes<A>> { last_log_id, membership, snapshot_id },
+            snapshots: self.snapshots.clone(),
+            read_back: self.read_back.clone(),
+        }))
+    }
+
+    fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
+        Some(Arc::new(self.snapshots.clone()))
+    }
+
+    async fn current_snapshot(&mut self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
+        Ok(self.snapshots.current())
+    }
+
+    async fn snapshot_sink(
+        &mut self,
+        meta: &SnapshotMetaOf<NodeTypes<A>>,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        Ok(self.snapshots.sink(meta))
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<NodeTypes<A>>) -> Result<(), StorageError> {
+        // Restore the snapshot before it becomes the current one. Otherwise, if it cannot be restored, the next start
+        // would fail too.
+        let received = self.snapshots.received(meta);
+        let received = received.or_else(|| self.snapshots.current().filter(|current| current.meta == *meta));
+        let Some(received) = received else {
+            let action = format!("installing snapshot {:?}", meta.snapshot_id);
+            return Err(StorageError::message(action, "it has not been received"));
+        };
+        let (sessions, restored) = read(&received).await?;
+        self.snapshots.install(meta).await?;
+        self.state.replace(restored).await;
+        self.sessions = sessions;
+        self.last_applied = meta.last_log_id;
+        Ok(())
+    }
+}
+
+/// Runs `work` on a thread that may block. It is in a box, because tokio's code would otherwise be compiled again for every
+/// application.
+fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> JoinHandle<io::Result<()>> {
+    let work: Box<dyn FnOnce() -> io::Result<()> + Send> = Box::new(work);
+    tokio::task::spawn_blocking(work)
+}
+
+/// Writes a snapshot from a copy of the state. Meanwhile, the state machine continues to apply entries.
+struct Builder<A: App> {
+    view: A,
+    sessions: ClientSessions<NodeTypes<A>>,
+    meta: SnapshotMetaOf<NodeTypes<A>>,
+    snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    read_back: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl<A: App> SnapshotBuilder<NodeTypes<A>> for Builder<A> {
+    async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
+        let Self { view, sessions, meta, snapshots, read_back } = *self;
+        let version = meta.membership.membership.version();
+        let (mut out, mut chunks) = pipe::writer();
+        let writing = blocking(move || {
+            out.write_all(&sessions.encode(version))?;
+            view.snapshot(&mut out)?;
+            out.flush()
+        });
+        // Test that the snapshot can be restored, before it becomes the current one and the log is purged.
+        let reading = (!read_back.load(Ordering::Relaxed)).then(|| {
+            let (chunks, mut reader) = pipe::reader();
+            (chunks, blocking(move || check::<A>(version, &mut reader)))
+        });
+        let (mut writer, mut offset) = (snapshots.writer(&meta), 0);
+        while let Some(chunk) = chunks.recv().await {
+            if let Some((chunks, _)) = &reading {
+                // Sending fails if `restore` has already returned. Its result is read below.
+                let _ = chunks.send(Ok(chunk.clone())).await;
+            }
+            let length = chunk.len() as u64;
+            writer.write_at(offset, chunk).await?;
+            offset += length;
+        }
+        let action = || format!("writing snapshot {:?}", meta.snapshot_id);
+        let written = writing.await.map_err(|panic| StorageError::new(action(), &panic))?;
+        written.map_err(|error| StorageError::new(action(), &error))?;
+        if let Some((chunks, reading)) = reading {
+            drop(chunks);
+            let restored = reading.await.map_err(|panic| StorageError::new(unrestorable(), &panic))?;
+            restored.map_err(|error| StorageError::new(unrestorable(), &error))?;
+            read_back.store(true, Ordering::Relaxed);
+        }
+        writer.finish().await?;
+        Ok(meta)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::Entry;
+    use openraft_adapters::memory::MemSnapshots;
+    use openraft_engine::LogId;
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    /// Every command, with the index of its entry.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Minutes(Vec<(u64, String)>);
+
+    impl App for Minutes {
+        type Command = String;
+        type Reply = usize;
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, log_id: LogId<u64>, said: &String) -> usize {
+            self.0.push((log_id.index, said.clone()));
+            self.0.len()
+        }
+
+        fn query(&self, (): ()) {}
+    }
+
+    type Snapshots = MemSnapshots<NodeTypes<Minutes>>;
+
+    fn machine(snapshots: &Snapshots) -> (AppMachine<Minutes>, SharedApp<Minutes>) {
+        let state = SharedApp::new();
+        (AppMachine::new(state.clone(), Arc::new(snapshots.clone())), state)
+    }
+
+    fn said(indexes: std::ops::Range<u64>) -> EntryRange<NodeTypes<Minutes>> {
+        let entry = |index| {
+            let words = format!("{index} {}", "x".repeat(50_000));
+            Entry::new(LogId::new(1, 1, index), EntryPayload::Normal(words))
+        };
+        EntryRange::from_entries(indexes.map(entry).collect())
+    }
+
+    #[tokio::test]
+    async fn a_state_is_restored_from_its_snapshot_and_not_from_what_was_applied_after_it() {
+        let snapshots = Snapshots::new();
+        let (mut first, state) = machine(&snapshots);
+        assert_eq!(first.last_applied().await.unwrap(), None);
+        assert_eq!(first.apply(said(0..20)).await.unwrap().len(), 20);
+        let builder = first.snapshot_builder(StoredMembershipOf::<NodeTypes<Minutes>>::default()).await;
+        let at_snapshot = state.read().clone();
+        first.apply(said(20..21)).await.unwrap();
+        let meta = builder.unwrap().build().await.unwrap();
+        assert_eq!(meta.last_log_id, Some(LogId::new(1, 1, 19)));
+
+        let (mut second, state) = machine(&snapshots);
+        assert_eq!(second.last_applied().await.unwrap(), meta.last_log_id);
+        assert_eq!(*state.read(), at_snapshot);
+    }
+
+    #[tokio::test]
+    async fn an_installed_snapshot_replaces_the_whole_state_and_one_that_does_not_restore_leaves_it() {
+        let (mut leader, led) = machine(&Snapshots::new());
+        leader.apply(said(0..3)).await.unwrap();
+        let builder = leader.snapshot_builder(StoredMembershipOf::<NodeTypes<Minutes>>::default()).await;
+        let meta = builder.unwrap().build().await.unwrap();
+        let source = leader.current_snapshot().await.unwrap().unwrap().source;
+        let content = source.read_at(0, usize::MAX).await.unwrap();
+
+        let (mut follower, state) = machine(&Snapshots::new());
+        follower.apply(said(0..1)).await.unwrap();
+        let (before, led) = (state.read().clone(), led.read().clone());
+        for (content, expected) in [(content.slice(..1_000), &before), (content, &led)] {
+            let mut sink = follower.snapshot_sink(&meta).await.unwrap();
+            sink.write_at(0, content).await.unwrap();
+            sink.finish().await.unwrap();
+            let installed = follower.install_snapshot(&meta).await;
+            assert_eq!(installed.is_ok(), *expected != before);
+            assert_eq!(*state.read(), *expected);
+        }
+        // The leader repeats the installation if the answer was lost.
+        follower.install_snapshot(&meta).await.unwrap();
+        assert_eq!(*state.read(), led);
+    }
+}

@@ -1,0 +1,148 @@
+//! `SharedApp`: the application's state, as its state machine shares it with those who read it.
+//!
+//! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other threads, unless it says
+//! that it is quick, and whoever has to wait for it holds no thread meanwhile.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, TryLockError, Weak};
+use std::time::Duration;
+
+use openraft_client::App;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::threads::{CHANGES, LOOKS};
+
+/// How many queries of one group run at the same time. More could take all threads that other groups need.
+const QUERIES_AT_ONCE: u32 = 16;
+/// How often [`SharedApp::read_soon`] tries, and its pause.
+const TRIES: u32 = 40;
+const PAUSE: Duration = Duration::from_micros(500);
+
+pub(crate) struct SharedApp<A>(Arc<Locked<A>>);
+
+struct Locked<A> {
+    state: RwLock<A>,
+    /// Tasks wait here for their turn, so that they find `state` free.
+    turns: Arc<tokio::sync::RwLock<()>>,
+    /// The runtime that applies commands.
+    runtime: OnceLock<Handle>,
+}
+
+impl<A> Clone for SharedApp<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+/// A reference that does not keep the state in memory.
+pub(crate) struct WeakShared<A>(Weak<Locked<A>>);
+
+impl<A> WeakShared<A> {
+    pub(crate) fn upgrade(&self) -> Option<SharedApp<A>> {
+        self.0.upgrade().map(SharedApp)
+    }
+}
+
+impl<A: App> SharedApp<A> {
+    const IS_QUICK: bool = A::APPLY_IS_QUICK && A::QUERY_IS_QUICK;
+
+    pub(crate) fn new() -> Self {
+        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
+        Self(Arc::new(Locked { state: RwLock::default(), turns, runtime: OnceLock::new() }))
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakShared<A> {
+        WeakShared(Arc::downgrade(&self.0))
+    }
+
+    /// Locks the state for reading, and blocks this thread while commands are applied.
+    ///
+    /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the replica, and a stopped
+    /// replica serves no linearizable reads.
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
+        self.0.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Like [`read`](Self::read), for the node's own calls that cannot be asynchronous. Gives up after about 20 ms.
+    pub(crate) fn read_soon(&self) -> Option<RwLockReadGuard<'_, A>> {
+        if A::APPLY_IS_QUICK {
+            return Some(self.read());
+        }
+        for _ in 0..TRIES {
+            match self.0.state.try_read() {
+                Ok(state) => return Some(state),
+                Err(TryLockError::Poisoned(state)) => return Some(state.into_inner()),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(PAUSE),
+            }
+        }
+        None
+    }
+
+    /// Calls [`App::query`].
+    pub(crate) async fn query(&self, query: A::Query) -> A::Answer {
+        self.look(A::QUERY_IS_QUICK, |state| state.query(query)).await
+    }
+
+    /// A clone of the state, for a snapshot.
+    pub(crate) async fn view(&self) -> A {
+        self.look(Self::IS_QUICK, A::clone).await
+    }
+
+    async fn look<T: Send + 'static>(
+        &self,
+        is_quick: bool,
+        look: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> T {
+        if Self::IS_QUICK {
+            return look(&self.read());
+        }
+        let (shared, turns) = (self.clone(), self.0.turns.clone());
+        // The work holds the turn, because it goes on if the caller gives up.
+        let work = move |_turn| look(&shared.read());
+        if let Ok(turn) = turns.clone().try_read_owned() {
+            return LOOKS.run(is_quick, move || work(Some(turn))).await;
+        }
+        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could be applied.
+        let Some(runtime) = self.0.runtime.get() else {
+            return LOOKS.run(is_quick, move || work(None)).await;
+        };
+        let (mut tell, told) = oneshot::channel();
+        runtime.spawn(async move {
+            let turn = tokio::select! {
+                biased;
+                () = tell.closed() => return,
+                turn = turns.read_owned() => turn,
+            };
+            let done = LOOKS.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
+            drop(tell.send(done));
+        });
+        match told.await {
+            Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Applies commands with `apply`.
+    pub(crate) async fn change<T: Send + 'static>(
+        &self,
+        apply: impl FnOnce(&mut A) -> T + Send + 'static,
+    ) -> T {
+        if let (None, Ok(runtime)) = (self.0.runtime.get(), Handle::try_current()) {
+            self.0.runtime.get_or_init(|| runtime);
+        }
+        let turn = if Self::IS_QUICK { None } else { Some(self.0.turns.clone().write_owned().await) };
+        let shared = self.clone();
+        let work = move || {
+            let _turn = turn;
+            apply(&mut shared.0.state.write().unwrap_or_else(PoisonError::into_inner))
+        };
+        CHANGES.run(A::APPLY_IS_QUICK, work).await
+    }
+
+    /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the lock.
+    pub(crate) async fn replace(&self, new: A) {
+        let old = self.change(|state| std::mem::replace(state, new)).await;
+        CHANGES.run(false, move || drop(old)).await;
+    }
+}

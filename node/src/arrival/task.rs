@@ -1,0 +1,344 @@
+//! The task that makes a node a member: it forms a cluster with the listed nodes, or joins one that exists. Afterwards
+//! it keeps the answers to forming peers up to date with the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::FutureExt;
+use openraft_adapters::{Env, Identity, IdentityStore};
+use openraft_core::formation::{self, Formation, FormationStatus, PeerFormation};
+use openraft_core::join::{JoinError, Joining};
+use openraft_core::{Raft, RaftMetrics};
+use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
+use openraft_multi::{MultiRaft, Standing};
+use openraft_network_http::HttpNetwork;
+use tokio::sync::watch;
+
+use super::rejoining::{Note, Rejoining};
+use super::versions::Versions;
+use super::versions::forming::AskVersions;
+use crate::order::forward::Forwarder;
+use crate::order::whois::Found;
+use crate::parts::{NodeNetwork, NodeTypeConfig};
+
+/// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// How long a node that has moved waits before it tells its new address again.
+const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
+/// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed it.
+const REMOVED_PAUSE: Duration = Duration::from_secs(1);
+
+/// How a node with an empty directory becomes a member.
+pub(crate) enum Arrival<C: NodeTypeConfig> {
+    /// It forms a cluster with the other listed nodes.
+    Forming,
+    /// Of one that exists.
+    Joining(Joining<C>),
+}
+
+/// What arriving works with.
+pub(crate) struct Surroundings<C: NodeTypeConfig> {
+    pub(crate) raft: Raft<C>,
+    pub(crate) formation: Arc<Formation<C>>,
+    pub(crate) network: Arc<dyn NodeNetwork<C>>,
+    pub(crate) env: Env,
+    pub(crate) identity: Arc<dyn IdentityStore<C>>,
+    /// Where the others find this node.
+    pub(crate) me: BasicNode,
+    /// The addresses of other nodes that the operator has given.
+    pub(crate) given: Vec<BasicNode>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) groups: Option<MultiRaft<C>>,
+    pub(crate) rejoining: Arc<Rejoining>,
+    pub(crate) versions: Arc<Versions<C>>,
+    /// Whether the nodes use the library's network, so that `forwarder` can ask them for their versions.
+    pub(crate) over_http: bool,
+    /// The network that sends this node's token to its peers, if there is one.
+    pub(crate) token_network: Option<HttpNetwork<C>>,
+}
+
+/// What a node that arrives waits for, in words for an operator.
+#[derive(Clone)]
+pub(crate) enum Waiting {
+    /// It waits for the other listed nodes.
+    Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
+    /// It waits for a member to answer.
+    Joining(watch::Receiver<String>),
+}
+
+impl Waiting {
+    /// One sentence for each thing that is missing; each continues "the node waits".
+    pub(crate) fn sentences(&self) -> Vec<String> {
+        match self {
+            Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
+            Self::Forming(status, list) => {
+                let status = status.borrow();
+                let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
+                let peers = status.peers.iter().filter(|_| !status.formed);
+                let missing = peers.filter_map(|(id, peer)| match peer {
+                    // The network's error already names the node and its address.
+                    PeerFormation::Waiting { reason } if reason.contains(address(id)) => {
+                        Some(format!("for node {id}: {reason}"))
+                    }
+                    PeerFormation::Waiting { reason } => {
+                        Some(format!("for node {id} at {}: {reason}", address(id)))
+                    }
+                    PeerFormation::Recorded => None,
+                });
+                missing.collect()
+            }
+        }
+    }
+
+    /// All of them in one sentence, with an explanation.
+    pub(crate) fn sentence(&self) -> String {
+        let sentences = self.sentences();
+        if sentences.is_empty() {
+            return "the node is starting".to_owned();
+        }
+        let (what, remedy) = match self {
+            Self::Forming(..) => (
+                "the cluster is not formed yet: every listed node must run; the node waits",
+                "Start the nodes that do not answer, or correct the list on all nodes",
+            ),
+            Self::Joining(_) => (
+                "the node has not joined its cluster yet: it waits",
+                "One of the members that it is to join must run, and know a leader",
+            ),
+        };
+        format!("{what} {}. {remedy}", sentences.join("; "))
+    }
+}
+
+impl<C: NodeTypeConfig> Surroundings<C> {
+    /// The node's standing before [`arrive`](Self::arrive) begins.
+    pub(crate) fn standing(&self) -> Standing {
+        if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
+    }
+
+    /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the node ends.
+    pub(crate) async fn arrive(self, arrival: Arrival<C>, standing: watch::Sender<Standing>) {
+        let work = async {
+            tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&self.raft))
+        };
+        tokio::select! {
+            biased;
+            // The node has ended.
+            _ = self.raft.wait_for_event(|_| false) => {}
+            _ = work => {}
+        }
+    }
+
+    async fn become_member(&self, arrival: Arrival<C>, standing: &watch::Sender<Standing>) {
+        if !self.raft.is_initialized() {
+            let arrived = self.form_or_join(arrival, standing).await;
+            standing.send_replace(Standing::Member);
+            if matches!(arrived, Arrival::Forming) {
+                // `follow` ends only with the node.
+                self.formation.follow(&self.raft).await;
+                return;
+            }
+        }
+        let addresses = async {
+            self.keep_address().await;
+            // The other groups learn it once the cluster has found this node there.
+            if let Some(groups) = &self.groups {
+                groups.tell_address().await;
+            }
+        };
+        tokio::join!(self.formation.follow(&self.raft), addresses, self.forget_note());
+    }
+
+    /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
+    async fn form_or_join(&self, mut arrival: Arrival<C>, standing: &watch::Sender<Standing>) -> Arrival<C> {
+        let mut told = self.rejoining.told.subscribe();
+        loop {
+            let note = tokio::select! {
+                biased;
+                () = self.arrive_by(&arrival, standing) => return arrival,
+                Ok(()) = told.changed() => told.borrow_and_update().clone(),
+                note = self.until_removed(), if matches!(arrival, Arrival::Forming) => Some(note),
+            };
+            if let Some(note) = note {
+                let joining = note.joining(self.identity.clone(), self.me.clone());
+                self.rejoining.waiting.send_replace(Some(Waiting::Joining(joining.waiting())));
+                standing.send_replace(Standing::Arriving);
+                arrival = Arrival::Joining(joining);
+            }
+        }
+    }
+
+    /// Does not return if the node is refused permanently.
+    async fn arrive_by(&self, arrival: &Arrival<C>, standing: &watch::Sender<Standing>) {
+        let arrived = match arrival {
+            Arrival::Forming => self.form().await,
+            Arrival::Joining(joining) => self.join(joining).await,
+        };
+        if let Err(reason) = arrived {
+            tracing::error!(%reason, "the node cannot become a member of its cluster");
+            standing.send_replace(Standing::Excluded(reason));
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until a listed node shows that the cluster of this list exists, and has no member with this node's id. Then this node has
+    /// lost its directory and was removed, and forming could never end. Returns the note by which it joins, which is durable.
+    async fn until_removed(&self) -> Note {
+        if !self.rejoining.is_possible() {
+            return std::future::pending().await;
+        }
+        let id = self.raft.replica().node_id;
+        let ours =
+            formation::cluster_id(&self.identity.identity().cluster_name, self.formation.list()).to_string();
+        loop {
+            self.env.sleep(REMOVED_PAUSE).await;
+            for listed in &self.given {
+                let Found::Node(status) = self.forwarder.whois(&listed.addr).await else {
+                    continue;
+                };
+                let is_formed = status.cluster_id.as_ref() == Some(&ours) && status.leader.is_some();
+                if !is_formed
+                    || status.members.is_empty()
+                    || status.members.iter().any(|member| member.id == id)
+                {
+                    continue;
+                }
+                let members = status.members.into_iter().map(|member| member.address).collect();
+                let note = Note { old_store: None, members, promote: self.rejoining.promote };
+                match self.rejoining.remember(note.clone()).await {
+                    Ok(()) => {
+                        tracing::info!(
+                            id,
+                            "the cluster of this list exists, and has removed this node: it joins again"
+                        );
+                        return note;
+                    }
+                    Err(reason) => tracing::warn!(id, reason, "the node cannot join its cluster again"),
+                }
+            }
+        }
+    }
+
+    /// Removes the note by which the node has joined again, once its admission is applied, and so durable. Without the note, a
+    /// membership from before the admission would look like one after a removal.
+    async fn forget_note(&self) {
+        let me = self.raft.replica();
+        let is_admitted = |m: &RaftMetrics<C>| {
+            let member = m.membership.membership.nodes().get(&me.node_id);
+            member.is_some_and(|member| member.store_id == me.store_id && Some(member.admitted) <= m.applied)
+        };
+        if self.rejoining.is_possible() && self.raft.metrics().wait_for(is_admitted).await.is_ok() {
+            self.rejoining.forget(me.store_id).await;
+        }
+    }
+
+    /// Sends this node's address to the cluster, if the membership has another one.
+    async fn keep_address(&self) {
+        let id = self.raft.replica().node_id;
+        let metrics = self.raft.metrics();
+        let Some(known) = self.outdated(&metrics.borrow()) else { return };
+        tracing::info!(
+            id, known = %known.node, now = %self.me,
+            "the node has moved: its cluster knows it at another address, and is told the new one"
+        );
+        let mut refused = None;
+        loop {
+            let others: BTreeSet<BasicNode> = {
+                let metrics = metrics.borrow();
+                let members =
+                    metrics.membership.membership.nodes().iter().filter(|(member, _)| **member != id);
+                let found = members.map(|(_, member)| member.node.clone()).chain(self.given.iter().cloned());
+                found.filter(|node| *node != known.node && *node != self.me).collect()
+            };
+            let mut up_to_date = metrics.clone();
+            tokio::select! {
+                biased;
+                // The change may arrive in the log first, for example if an operator has made it.
+                () = up_to_date.wait_for(|metrics| self.outdated(metrics).is_none()).map(drop) => return,
+                () = self.tell_as_leader(metrics.clone()) => {}
+                told = self.tell(known.promote, others.into_iter().collect()) => match told {
+                    Ok(_) => {}
+                    Err(error) => {
+                        let error = error.to_string();
+                        if refused.as_ref() != Some(&error) {
+                            tracing::warn!(id, error, "the cluster keeps the old address of this node for now");
+                            refused = Some(error);
+                        }
+                        self.env.sleep(REFUSED_PAUSE).await;
+                    }
+                }
+            }
+            self.env.sleep(ADDRESS_PAUSE).await;
+        }
+    }
+
+    /// This node's record in the membership, if it has an old address.
+    fn outdated(&self, metrics: &RaftMetrics<C>) -> Option<Member<u64, BasicNode>> {
+        let membership = &metrics.membership.membership;
+        let me = self.raft.replica();
+        let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me))?;
+        (known.node != self.me).then(|| known.clone())
+    }
+
+    /// Sends join requests with the new address to the members, until the leader has stored it.
+    async fn tell(&self, promote: bool, others: Vec<BasicNode>) -> Result<ClusterId, JoinError> {
+        if others.is_empty() {
+            return std::future::pending().await;
+        }
+        let joining = Joining::new(self.identity.clone(), self.me.clone(), others, promote);
+        joining.join(&*self.network, &self.env).await
+    }
+
+    /// Waits until this node leads, and then writes its own address into the membership.
+    async fn tell_as_leader(&self, mut metrics: watch::Receiver<RaftMetrics<C>>) {
+        let me = self.raft.replica();
+        if metrics.wait_for(|m| m.current_leader == Some(m.id)).await.is_err() {
+            return std::future::pending().await;
+        }
+        match self.forwarder.whois(&self.me.addr).await {
+            Found::Node(status) if status.store_id == me.store_id.to_string() => {}
+            _ => {
+                tracing::warn!(
+                    id = me.node_id, address = %self.me,
+                    "this node leads, and cannot reach itself at its new address; another leader will check it"
+                );
+                let _ = metrics.wait_for(|m| m.current_leader != Some(m.id)).await;
+                return;
+            }
+        }
+        let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, self.me.clone())]));
+        if let Err(error) = self.raft.change_membership(change).await {
+            tracing::debug!(id = me.node_id, %error, "the new address is not in the membership yet");
+        }
+    }
+
+    async fn form(&self) -> Result<(), String> {
+        let Identity { replica, cluster_name, .. } = self.identity.identity();
+        let network = AskVersions {
+            network: self.network.clone(),
+            forwarder: self.over_http.then(|| self.forwarder.clone()),
+            token_network: self.token_network.clone(),
+            versions: self.versions.clone(),
+            store_id: replica.store_id,
+            cluster_id: formation::cluster_id(&cluster_name, self.formation.list()),
+            others: self.formation.list().len().saturating_sub(1),
+            known: Mutex::default(),
+        };
+        let nodes = self.formation.form(&network, &self.env).await;
+        let nodes = nodes.map_err(|error| format!("no cluster can be formed: {error}"))?;
+        if network.others == 0 {
+            network.settle().await;
+        }
+        let initialized = self.formation.initialize(&self.raft, nodes).await;
+        initialized.map_err(|error| format!("the cluster cannot be initialised: {error}"))
+    }
+
+    async fn join(&self, joining: &Joining<C>) -> Result<(), String> {
+        joining.join(&*self.network, &self.env).await.map_err(|error| error.to_string())?;
+        // Wait for the membership, which comes with the leader's log. An error means that the node has ended.
+        let mut metrics = self.raft.metrics();
+        let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
+        Ok(())
+    }
+}

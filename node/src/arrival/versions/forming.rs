@@ -1,0 +1,128 @@
+//! Finds out, while a cluster forms, which version all its nodes know, and that they have the same token.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use openraft_adapters::{FormReply, FormRequest, FormationNetwork, NetworkError};
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
+use openraft_network_http::HttpNetwork;
+
+use super::record::Record;
+use super::{Plan, Versions};
+use crate::order::forward::Forwarder;
+use crate::order::whois::Found;
+use crate::parts::{NodeNetwork, NodeTypeConfig};
+
+/// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last agreement on only
+/// when the plan is recorded. So no node votes or leads without it.
+pub(crate) struct AskVersions<C: NodeTypeConfig> {
+    pub(crate) network: Arc<dyn NodeNetwork<C>>,
+    /// `None` with a network of the application. Only that network can say what it carries: see `RaftNetwork::known_version`.
+    pub(crate) forwarder: Option<Forwarder>,
+    /// If this node sends a token, it forms no cluster with a node of this release that has none or another one.
+    pub(crate) token_network: Option<HttpNetwork<C>>,
+    pub(crate) versions: Arc<Versions<C>>,
+    pub(crate) store_id: StoreId,
+    pub(crate) cluster_id: ClusterId,
+    /// How many other nodes are listed.
+    pub(crate) others: usize,
+    /// The newest version that each of them knows, or `None` if it has not said so.
+    pub(crate) known: Mutex<BTreeMap<u64, Option<ClusterVersion>>>,
+}
+
+impl<C: NodeTypeConfig> AskVersions<C> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Option<ClusterVersion>>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the plan, once all other nodes were asked.
+    pub(crate) async fn settle(&self) {
+        let known: Vec<_> = self.known().values().copied().collect();
+        let plan = plan(&known, self.token_network.is_some());
+        if !self.versions.may_be_new || known.len() < self.others || self.versions.plan.borrow().is_some() {
+            return;
+        }
+        let (store_id, cluster_id) = (self.store_id, self.cluster_id);
+        if let Some(Plan::Agreed { version, requires_token }) = plan {
+            self.versions.store(Some(Record { store_id, cluster_id, version, requires_token })).await;
+        }
+        self.versions.plan.send_replace(plan);
+    }
+
+    async fn version_of(&self, peer: Replica<u64>, node: &BasicNode) -> Option<ClusterVersion> {
+        match self.forwarder.as_ref()?.whois(&node.addr).await {
+            // Release 0.1.0 names no version.
+            Found::Node(status) if status.store_id == peer.store_id.to_string() => {
+                Some(status.known_version.map_or(ClusterVersion::FIRST, ClusterVersion))
+            }
+            _ => None,
+        }
+    }
+}
+
+#[async_trait]
+impl<C: NodeTypeConfig> FormationNetwork<C> for AskVersions<C> {
+    async fn form(
+        &self,
+        target: u64,
+        node: &BasicNode,
+        request: FormRequest<u64>,
+    ) -> Result<FormReply<u64>, NetworkError> {
+        let has_shown_token = match &self.token_network {
+            Some(network) => network.compare_token(target, node).await?.is_some(),
+            None => false,
+        };
+        let reply = self.network.form(target, node, request).await?;
+        if let FormReply::Recorded { from, .. } = reply {
+            let was_asked = self.known().get(&target).is_some_and(Option::is_some);
+            if !was_asked && from.node_id == target {
+                let version =
+                    self.version_of(from, node).await.or(has_shown_token.then_some(ClusterVersion::TOKEN));
+                self.known().insert(target, version);
+            }
+            self.settle().await;
+        }
+        Ok(reply)
+    }
+}
+
+/// The plan for a cluster whose other nodes know these versions. `None` if it keeps the first version.
+fn plan(known: &[Option<ClusterVersion>], has_token: bool) -> Option<Plan> {
+    match known.iter().flatten().copied().fold(ClusterVersion::NEWEST, ClusterVersion::min) {
+        common if common <= ClusterVersion::FIRST => None,
+        _ if known.contains(&None) => Some(Plan::Ask),
+        version => {
+            Some(Plan::Agreed { version, requires_token: has_token && version >= ClusterVersion::TOKEN })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_gets_the_newest_version_that_all_its_nodes_know() {
+        let [first, stated, newest] = [ClusterVersion::FIRST, ClusterVersion::STATED, ClusterVersion::NEWEST];
+        let later = ClusterVersion(newest.0 + 1);
+        let agreed = |version| Some(Plan::Agreed { version, requires_token: false });
+        for (known, planned) in [
+            (vec![], agreed(newest)),
+            (vec![Some(newest), Some(later)], agreed(newest)),
+            (vec![Some(newest), Some(stated)], agreed(stated)),
+            (vec![Some(newest), Some(first)], None),
+            (vec![None, Some(first)], None),
+            (vec![None, Some(newest)], Some(Plan::Ask)),
+        ] {
+            assert_eq!(plan(&known, false), planned, "{known:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_with_a_token_requires_it_unless_a_node_runs_an_earlier_release() {
+        for (version, requires_token) in [(ClusterVersion::TOKEN, true), (ClusterVersion::SESSIONS, false)] {
+            assert_eq!(plan(&[Some(version)], true), Some(Plan::Agreed { version, requires_token }));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! How a new cluster and its groups get a version with client sessions, before a client is told that there are none.
+//!
+//! The first membership states no version, because all nodes write it on their own, and some may run an earlier release. So a
+//! leader raises it. While the cluster forms, each node asks the others which version they know, and records the answer before it
+//! takes part in Raft. So every leader can raise the version, also if the first one has died and cannot be asked any more. A
+//! cluster without such a record is raised only by an operator.
+//!
+//! If the nodes have a token, the entry that raises the version also requires the token.
+
+pub(crate) mod forming;
+pub(crate) mod record;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::time::Duration;
+
+use openraft_adapters::{Env, Identity};
+use openraft_core::{ChangeMembershipError, Raft, RaftMetrics};
+use openraft_engine::{ChangeRefused, ClusterVersion};
+use tokio::sync::watch;
+
+use self::record::Record;
+use crate::parts::NodeTypeConfig;
+
+/// The pause before a leader tries again to raise the version.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long a request for a session waits for the version.
+const SESSION_WAITS: Duration = Duration::from_secs(2);
+
+/// How the version of a new cluster is raised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Plan {
+    /// All nodes that formed it know this version. Any leader raises it.
+    Agreed { version: ClusterVersion, requires_token: bool },
+    /// It is not known what they know. The first leader raises it to the newest version, if all show that they know it.
+    Ask,
+}
+
+pub(crate) struct Versions<C: NodeTypeConfig> {
+    env: Env,
+    /// Those of the group 0.
+    metrics: watch::Receiver<RaftMetrics<C>>,
+    /// Where the record is kept. A node with stores of its own keeps the plan only in memory.
+    dir: Option<PathBuf>,
+    /// `None` if the cluster is not new, or is raised.
+    plan: watch::Sender<Option<Plan>>,
+    /// Whether the cluster may be new, if this node takes part in forming it.
+    may_be_new: bool,
+    /// Whether the last attempt to follow the plan has failed because a member does not answer.
+    lacks_an_answer: AtomicBool,
+    /// The highest version that was seen committed.
+    committed: AtomicU16,
+}
+
+impl<C: NodeTypeConfig> Versions<C> {
+    /// `raft` is the replica of the group 0, whose store has this `identity` and is in `dir`.
+    pub(crate) fn new(env: Env, raft: &Raft<C>, identity: &Identity<u64>, dir: Option<PathBuf>) -> Self {
+        let record = dir.as_deref().and_then(Record::read).filter(|record| record.is_of(identity));
+        Self {
+            env,
+            metrics: raft.metrics(),
+            dir,
+            plan: watch::Sender::new(record.map(|record| Plan::Agreed {
+                version: record.version(),
+                requires_token: record.requires_token,
+            })),
+            may_be_new: true,
+            lacks_an_answer: AtomicBool::new(false),
+            committed: AtomicU16::new(ClusterVersion::FIRST.0),
+        }
+    }
+
+    /// The same for a node that has lost its log. It goes through the steps of forming again, but makes no plan.
+    pub(crate) fn of_an_old_cluster(self) -> Self {
+        Self { may_be_new: false, ..self }
+    }
+
+    /// The version that the groups may have: that of the cluster, or the one that it is about to get.
+    pub(crate) fn for_groups(&self) -> ClusterVersion {
+        // Read the plan first: it ends after the version was committed.
+        let agreed = match *self.plan.borrow() {
+            Some(Plan::Agreed { version, .. }) => version,
+            _ => ClusterVersion::FIRST,
+        };
+        agreed.max(self.committed(&self.metrics.borrow()))
+    }
+
+    /// Whether the cluster has formed with a token, and the entry that requires it may not be committed yet.
+    pub(crate) fn plans_to_require_token(&self) -> bool {
+        matches!(*self.plan.borrow(), Some(Plan::Agreed { requires_token: true, .. }))
+    }
+
+    /// Completes at the first change of the plan after this call.
+    pub(crate) fn plan_changed(&self) -> impl Future<Output = ()> + Send + '_ {
+        let mut plans = self.plan.subscribe();
+        // This value has the sender.
+        async move { plans.changed().await.unwrap_or_default() }
+    }
+
+    /// The version of the cluster, as far as it is committed. It never falls, also not while another membership is uncommitted.
+    fn committed(&self, metrics: &RaftMetrics<C>) -> ClusterVersion {
+        if metrics.membership.log_id <= metrics.committed {
+            self.committed.fetch_max(metrics.membership.membership.version().0, Ordering::Relaxed);
+        }
+        ClusterVersion(self.committed.load(Ordering::Relaxed))
+    }
+
+    /// Follows the plan whenever there is one, until the node ends. `raft` is the replica of the group 0.
+    pub(crate) async fn raise_new_cluster(&self, raft: &Raft<C>) {
+        let mut plans = self.plan.subscribe();
+        loop {
+            let Ok(Some(plan)) = plans.wait_for(Option::is_some).await.map(|plan| *plan) else { return };
+            let Some(()) = self.follow(plan, raft).await else { return };
+            self.plan.send_replace(None);
+            self.store(None).await;
+        }
+    }
+
+    /// Returns when the version is raised, or will not be. `None` if the node has ended before.
+    async fn follow(&self, plan: Plan, raft: &Raft<C>) -> Option<()> {
+        let to = match plan {
+            Plan::Agreed { version, .. } => version,
+            Plan::Ask => ClusterVersion::NEWEST,
+        };
+        let is_over = |m: &RaftMetrics<C>| {
+            self.committed(m) >= to || (plan == Plan::Ask && m.current_leader.is_some_and(|id| id != m.id))
+        };
+        let mut metrics = raft.metrics();
+        loop {
+            let due = metrics.wait_for(|m| is_over(m) || m.current_leader == Some(m.id));
+            if due.await.map(|m| is_over(&m)).ok()? {
+                return Some(());
+            }
+            let raised = match plan {
+                Plan::Agreed { requires_token, .. } => raft.raise_agreed_version(to, requires_token).await,
+                Plan::Ask => raft.raise_version(Some(to)).await,
+            };
+            match Attempt::of(raised) {
+                Attempt::Raised => {
+                    // The plan must not end before the core has published the entry: the token would not be demanded in between.
+                    metrics.wait_for(|m| self.committed(m) >= to).await.ok()?;
+                    return Some(());
+                }
+                Attempt::Impossible => return Some(()),
+                Attempt::Ended => return None,
+                attempt => self.lacks_an_answer.store(attempt == Attempt::LacksAnAnswer, Ordering::Relaxed),
+            }
+            self.env.sleep(PAUSE).await;
+        }
+    }
+
+    /// Before the leader `raft` opens a session: waits for a version with sessions, if one is on its way. Takes at most `within`.
+    ///
+    /// # Errors
+    /// If it is still on its way. The client should ask again.
+    pub(crate) async fn await_sessions(&self, raft: &Raft<C>, within: Duration) -> Result<(), String> {
+        let has_sessions = |m: &RaftMetrics<C>| m.membership.membership.version() >= ClusterVersion::SESSIONS;
+        if has_sessions(&raft.metrics().borrow()) {
+            return Ok(());
+        }
+        let mut lacks_an_answer = false;
+        let raised = async {
+            // This value has the sender.
+            let _ = self.plan.subscribe().wait_for(Option::is_none).await;
+            // A group that is behind its cluster need not wait for the next round of upkeep.
+            let to = self.for_groups();
+            while to >= ClusterVersion::SESSIONS && !has_sessions(&raft.metrics().borrow()) {
+                match Attempt::of(raft.raise_version(Some(to)).await) {
+                    Attempt::Raised | Attempt::Impossible | Attempt::Ended => break,
+                    attempt => lacks_an_answer = attempt == Attempt::LacksAnAnswer,
+                }
+                self.env.sleep(PAUSE).await;
+            }
+        };
+        let in_time = self.env.timeout(within.min(SESSION_WAITS), raised).await.is_ok();
+        // A member may be silent for ever. Then the true answer is that there are no sessions.
+        if in_time || lacks_an_answer || self.lacks_an_answer.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Err("the leader is raising the version, after which there are client sessions".to_owned())
+    }
+
+    /// Makes the record durable, or removes it.
+    async fn store(&self, record: Option<Record>) {
+        let Some(dir) = self.dir.clone() else { return };
+        let stored = tokio::task::spawn_blocking(move || match record {
+            Some(record) => record.write(&dir),
+            None => Record::remove(&dir),
+        });
+        if let Ok(Err(error)) = stored.await {
+            tracing::warn!(%error, "the file `{}` in the node's directory cannot be changed", record::FILE);
+        }
+    }
+}
+
+/// What has come of an attempt to raise the version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    Raised,
+    /// A member does not know the version.
+    Impossible,
+    /// A member has not shown which version it knows.
+    LacksAnAnswer,
+    /// Another change is under way, or another node leads.
+    NotNow,
+    Ended,
+}
+
+impl Attempt {
+    fn of<C: NodeTypeConfig, T>(raised: Result<T, ChangeMembershipError<C>>) -> Self {
+        match raised {
+            Ok(_) => Self::Raised,
+            Err(ChangeMembershipError::Refused(ChangeRefused::MembersBehind { behind, .. })) => {
+                if behind.values().all(Option::is_none) { Self::LacksAnAnswer } else { Self::Impossible }
+            }
+            Err(ChangeMembershipError::Fatal(_)) => Self::Ended,
+            Err(_) => Self::NotNow,
+        }
+    }
+}

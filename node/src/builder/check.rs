@@ -1,0 +1,178 @@
+//! Validates the builder's settings before anything is opened. Each error says what to change.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use openraft_engine::{BasicNode, Membership};
+
+use crate::error::StartError;
+
+/// Whether the caller runs on tokio.
+///
+/// # Panics
+/// With tokio's own message, if the runtime has no timers. Without I/O, the first socket panics in the same way.
+///
+/// # Errors
+/// If it does not.
+pub(crate) fn runtime() -> Result<(), StartError> {
+    match tokio::runtime::Handle::try_current() {
+        Ok(_) => {
+            // Panic here if timers are off, and not later in a task that the caller does not see.
+            drop(tokio::time::sleep(Duration::ZERO));
+            Ok(())
+        }
+        Err(_) => refused(
+            "a node must be started within a tokio runtime: write #[tokio::main] above main, or call start() inside \
+             tokio::runtime::Runtime::block_on; the runtime must live as long as the node"
+                .to_owned(),
+        ),
+    }
+}
+
+/// Whether every program reads `id` exactly from the JSON of the admin routes. Many keep numbers as floating point, which is
+/// exact up to 2^53 (RFC 8259, section 6).
+pub(crate) fn is_exact_in_json(id: u64) -> bool {
+    id <= 1 << f64::MANTISSA_DIGITS
+}
+
+/// Validates the list given to `cluster()`.
+///
+/// # Errors
+/// If an id or an address occurs twice, node `me` is missing, or an address is none that the others can connect to.
+pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64, BasicNode>, StartError> {
+    let mut list = BTreeMap::new();
+    let mut owners = BTreeMap::new();
+    for (id, node) in given {
+        reachable(&format!("node {id} in the list of nodes"), &node.addr)?;
+        if let Some(other) = owners.insert(node.addr.clone(), id).filter(|other| *other != id) {
+            return refused(format!(
+                "nodes {other} and {id} have one address, {}, in the list of nodes: give every node its own",
+                node.addr
+            ));
+        }
+        let address = node.addr.clone();
+        if let Some(before) = list.insert(id, node) {
+            return refused(format!(
+                "node {id} is in the list of nodes twice, at {} and at {address}: give every node an id of its own",
+                before.addr
+            ));
+        }
+    }
+    if !list.is_empty() && !list.contains_key(&me) {
+        return refused(format!(
+            "node {me} is not in the list of nodes: give every node the same complete list, itself included; or let a \
+             node that comes later join the cluster instead"
+        ));
+    }
+    Ok(list)
+}
+
+/// Describes the settings of `cluster()` or `join()` that are ignored, because the directory already belongs to a
+/// cluster with these members.
+pub(crate) fn unused(
+    list: &BTreeMap<u64, BasicNode>,
+    join: &[BasicNode],
+    membership: &Membership<u64, BasicNode>,
+) -> Option<String> {
+    if !join.is_empty() {
+        return Some(
+            "the directory belongs to a cluster already: the addresses of members to join are not used"
+                .to_owned(),
+        );
+    }
+    let differs = |(id, node): (&u64, &BasicNode)| match membership.nodes().get(id) {
+        None => Some(format!("node {id} is no member")),
+        Some(member) if member.node != *node => {
+            Some(format!("node {id} is known at {}, not at {}", member.node, node))
+        }
+        Some(_) => None,
+    };
+    let differences: Vec<String> = list.iter().filter_map(differs).collect();
+    (!differences.is_empty()).then(|| {
+        format!(
+            "the list of nodes differs from the members of the cluster ({}). It is not used to change them, only to look for \
+             nodes that do not answer",
+            differences.join("; ")
+        )
+    })
+}
+
+/// Validates the addresses given to `join()`. None may be `own`, the address of this node.
+///
+/// # Errors
+/// If they include it, or one is no address.
+pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError> {
+    for member in members {
+        reachable("a member to join", &member.addr)?;
+        if member.addr == own {
+            return refused(format!(
+                "{own} is this node itself: to join a cluster, name nodes that are members of it already; to form a new \
+                 one, give the list of its nodes instead"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that other nodes can connect to `address`. `whom` names its owner in the error.
+///
+/// # Errors
+/// If it is not.
+pub(crate) fn reachable(whom: &str, address: &str) -> Result<(), StartError> {
+    let (host, port) = parts(whom, address)?;
+    if port == 0 {
+        return refused(format!(
+            "the address of {whom} is {address}, and nobody can connect to port 0: give the port that it listens on"
+        ));
+    }
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        return refused(format!(
+            "the address of {whom} is {address}, and nobody can connect to {host}: give the address at which the others \
+             find the node, in the list of nodes or, where it joins, as the one to advertise; {address} is one to listen \
+             on"
+        ));
+    }
+    Ok(())
+}
+
+/// Whether `address` has the form of one to listen on; port 0 stands for any that is free.
+///
+/// # Errors
+/// If it has not.
+pub(crate) fn listens(address: &str) -> Result<(), StartError> {
+    parts("the listener", address).map(drop)
+}
+
+/// Host and port.
+fn parts<'a>(whom: &str, address: &'a str) -> Result<(&'a str, u16), StartError> {
+    let parted = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    match parted {
+        Some((host, port))
+            if !host.is_empty()
+                && !host.contains(['/', ' ', '@'])
+                && (!host.contains(':') || (host.starts_with('[') && host.ends_with(']'))) =>
+        {
+            Ok((host, port))
+        }
+        _ => refused(format!(
+            "the address of {whom} is {address:?}, which is not of the form host:port: write for example \
+             10.0.0.1:7000, db1.example.org:7000 or [::1]:7000, without http:// and without a path"
+        )),
+    }
+}
+
+fn refused<T>(words: String) -> Result<T, StartError> {
+    Err(StartError::Incomplete(words))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_up_to_2_to_the_53_are_exact_in_json() {
+        assert!(is_exact_in_json(9_007_199_254_740_992) && !is_exact_in_json(9_007_199_254_740_993));
+    }
+}

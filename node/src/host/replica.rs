@@ -1,0 +1,86 @@
+//! `Replica`: a node's part in one group, whether that is the group 0 or another one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use openraft_core::Raft;
+use openraft_engine::{BasicNode, ClusterId};
+use openraft_multi::{GroupReplica, Standing};
+use tokio::sync::watch;
+
+use super::Host;
+use crate::arrival::task::Waiting;
+use crate::observe::status::Details;
+use crate::parts::NodeTypeConfig;
+
+pub(crate) struct Replica<C: NodeTypeConfig> {
+    pub(crate) host: Arc<Host<C>>,
+    pub(crate) raft: Raft<C>,
+    pub(crate) standing: watch::Receiver<Standing>,
+    /// What the replica waited for when it was started; see [`waiting`](Self::waiting).
+    pub(crate) arrival: Waiting,
+    pub(crate) of: WhichGroup,
+}
+
+/// The group to which a replica belongs.
+pub(crate) enum WhichGroup {
+    /// The group 0, which every node has. The node ends when this replica is dropped.
+    Own(OwnGroup),
+    /// The group with this number.
+    Other(u64),
+}
+
+/// What the status shows only for the group 0.
+pub(crate) struct OwnGroup {
+    /// The list of nodes with which this one was started.
+    pub(crate) listed: BTreeMap<u64, BasicNode>,
+    /// The part of the status that comes from the application.
+    pub(crate) details: Details,
+}
+
+impl<C: NodeTypeConfig> Drop for Replica<C> {
+    fn drop(&mut self) {
+        if self.own().is_some() {
+            self.host.close();
+        }
+    }
+}
+
+impl<C: NodeTypeConfig> Replica<C> {
+    /// The replica of `group` on `host`, if one runs.
+    pub(crate) fn of_group(host: &Arc<Host<C>>, group: u64) -> Option<Self> {
+        let GroupReplica { raft, standing, waiting, .. } = host.groups()?.replica(group)?;
+        let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
+        Some(Self { host: host.clone(), raft, standing, arrival, of })
+    }
+
+    /// `None` for another group than the group 0.
+    pub(crate) fn own(&self) -> Option<&OwnGroup> {
+        match &self.of {
+            WhichGroup::Own(own) => Some(own),
+            WhichGroup::Other(_) => None,
+        }
+    }
+
+    /// The number of the group; `None` for the group 0.
+    pub(crate) fn group(&self) -> Option<u64> {
+        match self.of {
+            WhichGroup::Own(_) => None,
+            WhichGroup::Other(group) => Some(group),
+        }
+    }
+
+    /// What the replica waits for while it is no member yet.
+    pub(crate) fn waiting(&self) -> Waiting {
+        let rejoining = self.own().and_then(|_| self.host.rejoining.waiting.borrow().clone());
+        rejoining.unwrap_or_else(|| self.arrival.clone())
+    }
+
+    /// The id of the cluster, or of the group. `None` if the replica belongs to none yet, or the node was shut down.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        match self.group() {
+            Some(group) => self.host.groups()?.replica(group)?.group_id,
+            None => self.host.open().as_ref()?.identity.identity().cluster_id,
+        }
+    }
+}

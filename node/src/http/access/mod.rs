@@ -1,0 +1,192 @@
+//! Who may do what. `docs/access.md` has the rules for operators.
+//!
+//! A request passes two checks. [`Gate::admit`] finds out who sends it, before anything else looks at it. [`Gate::permit`] compares
+//! that with the role that its route needs, refuses what a foreign web page sends (`origins`), and logs the orders of operators.
+//! `probes` is all that is answered without credentials.
+
+pub(crate) mod origins;
+pub(crate) mod probes;
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Body;
+use hyper::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
+use hyper::{Request, Response, StatusCode};
+use openraft_adapters::Env;
+use openraft_client::Token;
+use openraft_client::api::{Code, TOKEN_CHALLENGE};
+use openraft_network_http::{Role, TokenHolder, Visitor};
+use tokio::task::futures::TaskLocalFuture;
+
+use self::origins::{Origins, Server};
+use self::probes::{Probe, ProbePaths};
+use super::served::refusal;
+
+/// How long the rest of a refused request is read.
+const REST_WITHIN: Duration = Duration::from_secs(2);
+
+/// Who has sent a request. The application's routes get it with axum's `Extension<Caller>`. It displays as words for a log, which
+/// never contain a token.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    visitor: Visitor,
+    token: Option<TokenHolder>,
+    role: Role,
+}
+
+impl Caller {
+    /// The highest role that its certificate, its token and the address at which it came all allow. [`Role::Node`] if none of them
+    /// sets a limit.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Whether it came at the address that the other nodes use. If not, it may be unable to reach theirs.
+    pub(crate) fn is_at_address_for_peers(&self) -> bool {
+        self.visitor.address_serves() == Role::Node
+    }
+
+    pub(crate) fn needs(&self, needed: Role) -> Result<(), Denied> {
+        if self.role.includes(needed) {
+            return Ok(());
+        }
+        Err(Denied::Forbidden(match self.visitor.address_serves() {
+            serves if !serves.includes(needed) => format!(
+                "this needs the role {needed}, and this address serves no role above {serves}: use another address of the node"
+            ),
+            _ => format!("this needs the role {needed}, and {self} has only the role {}", self.role),
+        }))
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.token {
+            Some(token) => write!(f, "{token}, from {}", self.visitor),
+            None => self.visitor.fmt(f),
+        }
+    }
+}
+
+tokio::task_local! {
+    static REACHES_PEERS: bool;
+}
+
+/// The future of a request, which knows at which address it came.
+pub(crate) type AtAddress<F> = TaskLocalFuture<bool, F>;
+
+/// Lets [`may_name_peers`] say `for_peers` while `request` runs.
+pub(crate) fn at_address<F: Future>(for_peers: bool, request: F) -> AtAddress<F> {
+    REACHES_PEERS.scope(for_peers, request)
+}
+
+/// Whether the client of the present request may be sent to the address of another node. True outside of requests.
+pub(crate) fn may_name_peers() -> bool {
+    REACHES_PEERS.try_with(|reaches| *reaches).unwrap_or(true)
+}
+
+/// A request that is answered.
+pub(crate) enum Admitted {
+    Caller(Caller),
+    /// It has no credentials, and the application does not see it.
+    Probe(Probe),
+}
+
+/// Why a request is refused.
+#[derive(Debug)]
+pub(crate) enum Denied {
+    NoToken,
+    Forbidden(String),
+}
+
+/// The settings of a node that decide who may do what.
+pub(crate) struct Gate {
+    pub(crate) env: Env,
+    pub(crate) token: Option<Token>,
+    pub(crate) probes: ProbePaths,
+    pub(crate) origins: Origins,
+    /// The largest body that is read before a refusal, in bytes.
+    pub(crate) largest: usize,
+}
+
+impl Gate {
+    /// Finds out who sends `request`.
+    pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Admitted, Denied> {
+        let visitor = request.extensions().get::<Visitor>().expect("the server names every visitor");
+        let token = self.token.as_ref().and_then(|token| token.holder(request.headers()));
+        let lacks_token = self.token.is_some() && token.is_none();
+        if let Some(role) = visitor.role().filter(|_| !lacks_token) {
+            let role = token.as_ref().map_or(role, |token| role.at_most(token.role()));
+            return Ok(Admitted::Caller(Caller { visitor: visitor.clone(), token, role }));
+        }
+        // Whoever checks a node with a wrong token wants to learn that.
+        let has_wrong_token = lacks_token && request.headers().contains_key(AUTHORIZATION);
+        match self.probes.probe(request.method(), request.uri().path()) {
+            Some(probe) if !has_wrong_token => Ok(Admitted::Probe(probe)),
+            _ if lacks_token => Err(Denied::NoToken),
+            _ => Err(Denied::Forbidden(format!(
+                "{visitor} has no role: it needs a DNS name such as client.CLUSTER, with the name of this cluster"
+            ))),
+        }
+    }
+
+    /// Checks `request` for a route that needs this role. If the application has taken it from a server of its own, it has no
+    /// [`Caller`], and the credentials are that server's matter.
+    pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
+        let caller = request.extensions().get::<Caller>();
+        let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
+        let verdict = caller
+            .map_or(Ok(()), |caller| caller.needs(needed))
+            .and_then(|()| self.origins.judge(request, needed, server).map_err(Denied::Forbidden));
+        if needed == Role::Operator {
+            let by = caller
+                .map_or_else(|| "a client of the application's own server".to_owned(), Caller::to_string);
+            let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+            let order = format!("{} {path}", request.method());
+            match &verdict {
+                Err(Denied::Forbidden(reason)) => {
+                    tracing::warn!(order, by, reason, "an operator's order was refused");
+                }
+                _ => tracing::info!(order, by, "an operator gives an order"),
+            }
+        }
+        verdict
+    }
+
+    /// Reads a part of a request that is answered without it. If the connection closed with a part unread, the client might not get
+    /// the answer.
+    pub(crate) async fn read_rest(&self, mut body: impl Body<Data = Bytes> + Unpin) {
+        let rest = async {
+            let mut read = 0;
+            while read <= self.largest
+                && let Some(frame) = body.frame().await.and_then(Result::ok)
+            {
+                read += frame.data_ref().map_or(0, Bytes::len);
+            }
+        };
+        let _ = self.env.timeout(REST_WITHIN, rest).await;
+    }
+}
+
+impl Denied {
+    /// Both kinds have the code `unauthorized`, from which clients of all releases know that nothing was done.
+    pub(crate) fn answer(&self) -> Response<Full<Bytes>> {
+        match self {
+            Self::NoToken => {
+                let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; a command \
+                               line sends the one in --token-file";
+                let mut answer = refusal(Code::Unauthorized, message);
+                answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(TOKEN_CHALLENGE));
+                answer
+            }
+            Self::Forbidden(reason) => {
+                let mut answer = refusal(Code::Unauthorized, reason);
+                *answer.status_mut() = StatusCode::FORBIDDEN;
+                answer
+            }
+        }
+    }
+}

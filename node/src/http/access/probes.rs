@@ -1,0 +1,63 @@
+//! The two questions that anybody may ask: whether the node runs, and whether it is ready. The answer is yes or no, and nothing else.
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Method, Response};
+use openraft_client::api::{Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
+
+use crate::http::served::{json, refusal};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Health,
+    Ready,
+}
+
+/// The paths of the application that say what those of the admin routes say.
+#[derive(Clone)]
+pub(crate) struct ProbePaths {
+    pub(crate) health: String,
+    pub(crate) ready: String,
+    pub(crate) status: String,
+}
+
+impl Default for ProbePaths {
+    fn default() -> Self {
+        Self { health: HEALTH_PATH.to_owned(), ready: READY_PATH.to_owned(), status: STATUS_PATH.to_owned() }
+    }
+}
+
+impl ProbePaths {
+    fn all(&self) -> [(&str, Probe); 4] {
+        [
+            (HEALTH_PATH, Probe::Health),
+            (READY_PATH, Probe::Ready),
+            (&self.health, Probe::Health),
+            (&self.ready, Probe::Ready),
+        ]
+    }
+
+    /// The paths that need no credentials.
+    pub(crate) fn open(&self) -> [String; 4] {
+        self.all().map(|(path, _)| path.to_owned())
+    }
+
+    /// Which probe a request is, if it is one.
+    pub(crate) fn probe(&self, method: &Method, path: &str) -> Option<Probe> {
+        let (_, probe) = self.all().into_iter().find(|(open, _)| *open == path)?;
+        matches!(*method, Method::GET | Method::HEAD).then_some(probe)
+    }
+}
+
+impl Probe {
+    /// The answer of a node that runs, and `is_ready` or not.
+    pub(crate) fn answer(self, is_ready: bool) -> Response<Full<Bytes>> {
+        match self {
+            Self::Health => json(&serde_json::json!({ "status": "ok" })),
+            Self::Ready if is_ready => json(&serde_json::json!({ "status": "ready" })),
+            Self::Ready => {
+                refusal(Code::NotReady, "the node tells the reason only to callers with credentials")
+            }
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Reads the bodies of requests, so that no client can hold a node still with one.
+//!
+//! - A body must arrive at [`LEAST_RATE`]. One that has fallen behind by [`ENDED_BEHIND`] is ended.
+//! - It takes memory of the budget as its bytes arrive, not as its sender announces them.
+//! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it is refused.
+//! - All bodies together leave a part of the budget to entries.
+
+pub(crate) mod room;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::StatusCode;
+use hyper::body::Body;
+use openraft_adapters::Env;
+use openraft_client::api::Code;
+use openraft_core::Config;
+use openraft_engine::{HumanTime, Timestamp};
+
+use self::room::{Reserve, Room, Upload};
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// In bytes a second.
+const LEAST_RATE: u64 = 8 << 10;
+/// As long as a client may take for the head of a request.
+const ENDED_BEHIND: Duration = Duration::from_secs(30);
+/// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients hold. The buffers
+/// of a connection are larger than that.
+pub(crate) const FREE_BYTES: usize = 16 << 10;
+/// How much of a refused body is read and thrown away. A client that is still sending when its connection closes may never see
+/// the answer.
+const MAX_DISCARDED_BYTES: u64 = 64 << 20;
+
+/// Why the body of a request was not read. As the answer of a route, it has the form of all errors of a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// It is larger than the route allows.
+    #[error("the body has more than {limit} bytes")]
+    TooLarge {
+        /// Its size; `None` if it was not read to its end.
+        size: Option<u64>,
+        /// The most that is allowed.
+        limit: u64,
+    },
+    /// It has fallen behind the least rate for too long, or while another body needed its memory.
+    #[error(
+        "the body arrived more slowly than {} KiB a second, and was {} behind; nothing was done",
+        LEAST_RATE >> 10,
+        HumanTime(*behind)
+    )]
+    TooSlow {
+        /// By how much.
+        behind: Duration,
+    },
+    /// The node has no memory for it now.
+    #[error("{reason}")]
+    Overloaded {
+        /// Which limit was reached.
+        reason: String,
+    },
+    /// The connection broke, or the client has given up.
+    #[error("the request did not arrive whole: {cause}")]
+    Incomplete {
+        /// What happened.
+        cause: String,
+    },
+}
+
+impl BodyError {
+    /// The code with which a node answers this error.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::TooLarge { .. } => Code::Refused,
+            Self::TooSlow { .. } | Self::Incomplete { .. } => Code::NotProposed,
+            Self::Overloaded { .. } => Code::Overloaded,
+        }
+    }
+
+    /// The status of that answer.
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::TooSlow { .. } => StatusCode::REQUEST_TIMEOUT,
+            Self::Overloaded { .. } => StatusCode::TOO_MANY_REQUESTS,
+            Self::Incomplete { .. } => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
+#[cfg(feature = "routes")]
+impl axum::response::IntoResponse for BodyError {
+    fn into_response(self) -> axum::response::Response {
+        let body = openraft_client::api::ErrorBody::new(self.code(), self.to_string());
+        (self.status(), axum::Json(body)).into_response()
+    }
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes: axum's extractors,
+    /// such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of the memory budget.
+    ///
+    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md` has the rules.
+    ///
+    /// ```no_run
+    /// # use openraft_node::{BodyError, NodeTypeConfig, RaftNode};
+    /// # #[cfg(feature = "routes")]
+    /// async fn upload<C: NodeTypeConfig>(
+    ///     node: RaftNode<C>,
+    ///     body: openraft_node::axum::body::Body,
+    /// ) -> Result<String, BodyError> {
+    ///     let bytes = node.read_body(body, 1 << 20).await?;
+    ///     Ok(format!("{} bytes", bytes.len()))
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`BodyError`].
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read_body<B>(&self, body: B, limit: u64) -> Result<Bytes, BodyError>
+    where
+        B: Body<Data = Bytes, Error: Display> + Unpin,
+    {
+        let host = self.host();
+        let reserve = |bytes| match self.raft().reserve(bytes) {
+            Ok(reservation) => Ok(Box::new(reservation) as Box<dyn Send>),
+            Err(error) => Err(error.to_string()),
+        };
+        read(body, limit, &host.env, &host.room_for_bodies, &reserve).await
+    }
+}
+
+/// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take, and at least
+/// the largest message of a leader. So a follower can always take what its leader sends.
+pub(crate) fn share_of(config: &Config) -> u64 {
+    let for_entries = config.memory_budget_bytes / 2;
+    let largest_entry = config.max_proposal_bytes.saturating_add(openraft_adapters::ENTRY_OVERHEAD_BYTES);
+    for_entries.saturating_sub((for_entries / 4).max(largest_entry).max(config.replication.max_append_bytes))
+}
+
+/// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no credit: a body
+/// that falls silent is behind from then on.
+fn kept_until(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
+    now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / LEAST_RATE))
+}
+
+async fn read<B>(
+    mut body: B,
+    limit: u64,
+    env: &Env,
+    room: &Room,
+    reserve: Reserve<'_>,
+) -> Result<Bytes, BodyError>
+where
+    B: Body<Data = Bytes, Error: Display> + Unpin,
+{
+    let too_large = |size| BodyError::TooLarge { size, limit };
+    let mut upload = Upload::new(room, reserve);
+    let announced = body.size_hint().lower();
+    // What has arrived, or why it is thrown away.
+    let mut arrived = if announced > limit { Err(too_large(None)) } else { Ok(BytesMut::new()) };
+    let (mut size, mut kept) = (0, env.now());
+    loop {
+        let frame = tokio::select! {
+            biased;
+            () = upload.must_make_room() => None,
+            frame = body.frame() => Some(frame),
+            () = async { env.sleep_until(kept + ENDED_BEHIND).await } => None,
+        };
+        let chunk = match frame {
+            Some(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+            Some(Some(Err(error))) => {
+                return Err(arrived.err().unwrap_or(BodyError::Incomplete { cause: error.to_string() }));
+            }
+            Some(None) => break,
+            None => {
+                return Err(arrived.err().unwrap_or(BodyError::TooSlow { behind: env.now().since(kept) }));
+            }
+        };
+        let now = env.now();
+        (size, kept) = (size + chunk.len() as u64, kept_until(kept, chunk.len(), now));
+        arrived = arrived.and_then(|mut bytes| {
+            if size > limit {
+                return Err(too_large(None));
+            }
+            // A body that is complete waits for nothing, and its write takes memory of its own.
+            if size > FREE_BYTES as u64 && !body.is_end_stream() {
+                upload.hold(size, kept, now).map_err(|reason| BodyError::Overloaded { reason })?;
+            }
+            bytes.extend_from_slice(&chunk);
+            Ok(bytes)
+        });
+        if let Err(error) = &arrived {
+            upload.release();
+            if size > limit.saturating_add(MAX_DISCARDED_BYTES) {
+                return Err(error.clone());
+            }
+        }
+    }
+    if size > limit {
+        return Err(too_large(Some(size)));
+    }
+    if size < announced {
+        return Err(BodyError::Incomplete { cause: format!("it ended after {size} of {announced} bytes") });
+    }
+    arrived.map(BytesMut::freeze)
+}

@@ -1,0 +1,75 @@
+//! The routes for clients: the application's own, and those for operators under the node's prefix, `/node/`. Each is behind the
+//! check of the role that it needs.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use openraft_client::api;
+use openraft_network_http::Role;
+
+use super::access::{Caller, Denied, Gate};
+use super::admin;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// Creates routes when the node has started.
+pub(crate) type Make<C> = Box<dyn FnOnce(&RaftNode<C>) -> Router + Send>;
+
+/// The routes that the builder was given.
+pub(crate) struct Routes<C: NodeTypeConfig> {
+    /// Those of the application for which it names no role.
+    pub(crate) application: Option<Make<C>>,
+    pub(crate) by_role: Vec<(Role, Make<C>)>,
+    /// Those for [`Client`](crate::Client). `served` checks their role.
+    pub(crate) clients: Option<Make<C>>,
+}
+
+impl<C: NodeTypeConfig> Routes<C> {
+    pub(crate) fn new() -> Self {
+        Self { application: None, by_role: Vec::new(), clients: None }
+    }
+
+    /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a caller may have less than
+    /// the role client.
+    pub(crate) fn router(self, node: &RaftNode<C>, has_monitors: bool) -> Router {
+        let (made, gate) = (|make: Option<Make<C>>| make.map(|make| make(node)), &node.host().gate);
+        let mut application = made(self.application).unwrap_or_default();
+        if has_monitors {
+            application = application.layer(from_fn_with_state(gate.clone(), for_clients));
+        }
+        for (role, make) in self.by_role {
+            application = application.merge(needing(role, gate, make(node)));
+        }
+        let admin = node.admin_routes().nest("/app", made(self.clients).unwrap_or_default());
+        let admin = admin.method_not_allowed_fallback(admin::method_not_allowed);
+        let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(admin::unknown_route));
+        application.merge(own)
+    }
+}
+
+/// Puts `routes` behind [`Gate::permit`].
+pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
+    routes.layer(from_fn_with_state((gate.clone(), role), for_role))
+}
+
+async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Request, next: Next) -> Response {
+    pass(&gate, gate.permit(&request, role), request, next).await
+}
+
+/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no role.
+async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+    let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
+    let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);
+    let verdict = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
+    pass(&gate, verdict, request, next).await
+}
+
+async fn pass(gate: &Gate, verdict: Result<(), Denied>, request: Request, next: Next) -> Response {
+    let Err(denied) = verdict else { return next.run(request).await };
+    gate.read_rest(request.into_body()).await;
+    denied.answer().into_response()
+}

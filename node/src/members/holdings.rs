@@ -1,0 +1,187 @@
+//! `Holdings`: the store and the replicas of one node, as it tells them to another member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_client::api::GROUPS_PATH;
+use openraft_engine::{ClusterId, StoreId};
+use openraft_multi::GroupStatus;
+use serde::{Deserialize, Serialize};
+
+use super::misfit::Unfit;
+use crate::app::groups::{self, GroupInfo};
+use crate::order::forward::Forwarder;
+use crate::order::whois::Found;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
+pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
+
+/// What a node has.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Holdings {
+    pub(crate) id: u64,
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) store_id: StoreId,
+    /// Whether its core has ended.
+    pub(crate) stopped: bool,
+    /// Why it takes no part in the group 0.
+    pub(crate) unfit: Option<Unfit>,
+    /// Whether it can move its files aside and join again by itself.
+    pub(crate) can_rejoin: bool,
+    pub(crate) groups: Vec<HeldReplica>,
+    /// The leaders that it cannot dial, in sentences.
+    #[serde(default)]
+    pub(crate) lost_leaders: Vec<String>,
+    /// Whether it runs release 0.1.0 or 0.2.0.
+    #[serde(skip)]
+    pub(crate) of_an_earlier_release: bool,
+}
+
+/// A node's replica of a group. Of a replica that does not run, or is on a node of release 0.2.0, only `info` is known.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HeldReplica {
+    pub(crate) info: GroupInfo,
+    pub(crate) group_id: Option<ClusterId>,
+    pub(crate) store_id: Option<StoreId>,
+    /// The store of each member.
+    pub(crate) stores: BTreeMap<u64, StoreId>,
+    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    pub(crate) unfit: Option<Unfit>,
+}
+
+impl HeldReplica {
+    fn of<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Self {
+        let mut held = Self::default();
+        if let GroupStatus::Running(replica) = &status {
+            let metrics = replica.raft.metrics();
+            let metrics = metrics.borrow();
+            let membership = &metrics.membership.membership;
+            held.group_id = replica.group_id;
+            held.store_id = Some(replica.raft.replica().store_id);
+            held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();
+            held.voter_sets = membership.voters().to_vec();
+            held.unfit = Unfit::of(&metrics);
+        }
+        Self { info: groups::info(group, status), ..held }
+    }
+
+    /// Whether it runs as a member of its group.
+    pub(crate) fn takes_part(&self) -> bool {
+        let roles = ["leader", "follower", "candidate", "pre-candidate", "learner"];
+        self.unfit.is_none() && roles.contains(&self.info.role.as_str())
+    }
+
+    /// Whether it may have data of its group.
+    pub(crate) fn has_data(&self) -> bool {
+        !["joining", "excluded", "removed", "destroyed"].contains(&self.info.role.as_str())
+    }
+}
+
+impl Holdings {
+    /// Asks the node at `address`. `None` if none answers there, or it has not started yet.
+    pub(crate) async fn at(forwarder: &Forwarder, address: &str) -> Option<Self> {
+        match forwarder.ask(address, HOLDINGS_PATH).await {
+            Found::Node(holdings) => Some(*holdings),
+            Found::Other => Self::of_an_earlier_release(forwarder, address).await,
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => None,
+        }
+    }
+
+    async fn of_an_earlier_release(forwarder: &Forwarder, address: &str) -> Option<Self> {
+        let Found::Node(status) = forwarder.whois(address).await else { return None };
+        let groups: Vec<GroupInfo> = match forwarder.ask(address, GROUPS_PATH).await {
+            _ if status.role == "starting" => return None,
+            Found::Node(groups) => *groups,
+            // Release 0.1.0 has no groups.
+            Found::Other => Vec::new(),
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => return None,
+        };
+        let number = |hex: &str| u128::from_str_radix(hex, 16).ok();
+        Some(Self {
+            id: status.id,
+            cluster_id: status.cluster_id.as_deref().and_then(number).map(ClusterId),
+            store_id: StoreId(number(&status.store_id)?),
+            stopped: status.role == "stopped",
+            groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
+            of_an_earlier_release: true,
+            ..Self::default()
+        })
+    }
+
+    /// Whether the node runs, and so does each of its replicas, and none is a misfit.
+    pub(crate) fn is_whole(&self) -> bool {
+        let has_failed = |held: &HeldReplica| ["failed", "stopped"].contains(&held.info.role.as_str());
+        !self.stopped && self.misfits().next().is_none() && !self.groups.iter().any(has_failed)
+    }
+
+    /// If a leader has contradicted the node in some group: why it must stay as it is.
+    pub(crate) fn why_to_keep(&self) -> Option<String> {
+        let (group, unfit) = self.misfits().find(|(_, unfit)| *unfit == Unfit::Contradicted)?;
+        Some(unfit.advice(self.id, &format!("the group {group}"), false))
+    }
+
+    /// The groups in which the node takes no part, each with the reason. The group 0 is among them.
+    fn misfits(&self) -> impl Iterator<Item = (u64, Unfit)> {
+        let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.unfit?)));
+        self.unfit.map(|unfit| (0, unfit)).into_iter().chain(groups)
+    }
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    pub(crate) fn holdings(&self) -> Holdings {
+        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
+        let groups = groups.into_iter().map(|(group, status)| HeldReplica::of(group, status)).collect();
+        let (replica, cluster_id) = (self.replica(), self.replica.cluster_id());
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        Holdings {
+            id: replica.node_id,
+            cluster_id,
+            store_id: replica.store_id,
+            stopped: metrics.fatal.is_some(),
+            unfit: Unfit::of(&metrics),
+            can_rejoin: self.host().rejoining.is_possible(),
+            groups,
+            lost_leaders: self.host().dials.lock().lost_leaders().into_values().collect(),
+            of_an_earlier_release: false,
+        }
+    }
+}
+
+#[cfg(all(test, feature = "routes"))]
+mod tests {
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use openraft_adapters::Env;
+    use openraft_network_http::Dialer;
+
+    use super::*;
+    use crate::NodeStatus;
+    use crate::api::STATUS_PATH;
+    use crate::order::whois::WITHIN;
+
+    /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
+    async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {
+        let (role, store_id) = (role.to_owned(), StoreId(0xab).to_string());
+        let status = Json(NodeStatus { id: 2, role, store_id, ..NodeStatus::default() });
+        let mut node = Router::new().route(STATUS_PATH, get(move || async { status }));
+        if let Some(groups) = groups {
+            node = node.route(GROUPS_PATH, get(move || async { Json(groups) }));
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(listener, node.fallback(crate::http::admin::unknown_route)).into_future());
+        Holdings::at(&Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None), &address).await
+    }
+
+    #[tokio::test]
+    async fn a_node_of_an_earlier_release_is_asked_for_its_status_and_its_groups() {
+        let seven = GroupInfo { group: 7, ..GroupInfo::default() };
+        let node = found("follower", Some(vec![seven.clone()])).await.unwrap();
+        assert_eq!((node.id, node.store_id, node.can_rejoin), (2, StoreId(0xab), false));
+        assert_eq!(node.groups[0].info, seven);
+        assert!(found("follower", None).await.unwrap().groups.is_empty());
+        assert!(found("starting", None).await.is_none(), "its groups are not known yet");
+    }
+}

@@ -1,0 +1,108 @@
+//! What an operator is told about a replica that takes no part in its group.
+
+use openraft_core::{Misfit, RaftMetrics};
+use serde::{Deserialize, Serialize};
+
+use crate::parts::NodeTypeConfig;
+
+/// A [`Misfit`], as nodes tell it to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Unfit {
+    SetBack,
+    LostVote,
+    OtherStore,
+    /// A kind that this release does not know counts as this one, because nothing is done to such a node.
+    #[serde(other)]
+    Contradicted,
+}
+
+impl Unfit {
+    pub(crate) fn of<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Self> {
+        metrics.misfit.map(|misfit| match misfit {
+            Misfit::SetBack => Self::SetBack,
+            Misfit::LostVote => Self::LostVote,
+            Misfit::OtherStore => Self::OtherStore,
+            _ => Self::Contradicted,
+        })
+    }
+
+    /// Why the node `id` takes no part in `place`, and what to do. `alone`: no other node votes there.
+    pub(crate) fn advice(self, id: u64, place: &str, alone: bool) -> String {
+        let why = match self {
+            Self::SetBack => {
+                "its directory lacks what it had acknowledged: it was set back to an older copy, or is damaged"
+            }
+            Self::LostVote => "its log is damaged, so it does not know for whom it voted last",
+            Self::OtherStore => {
+                "the leader knows it on another directory: this one belongs to an earlier cluster, or was replaced"
+            }
+            Self::Contradicted => {
+                "a leader has other entries in the place of those that it knows to be committed"
+            }
+        };
+        let remedy = match self {
+            Self::Contradicted => {
+                "Its directory may be the only true copy: keep it, and do not replace the node. Stop the nodes, and compare \
+                 their directories with `raftctl recover`"
+                    .to_owned()
+            }
+            Self::SetBack | Self::LostVote if alone => {
+                "It is the only voter. Stop it, and run `raftctl recover DIR`, which shows what is left; with --new-cluster it \
+                 goes on from there. Or restore a backup into a new directory"
+                    .to_owned()
+            }
+            _ => format!(
+                "Run `raftctl member replace {id}`: the node then moves its files aside, and joins again with a new store"
+            ),
+        };
+        format!("node {id} takes no part in {place}, because {why}. {remedy}")
+    }
+}
+
+/// Why this node takes no part in its cluster or in `group`, if it does not, and what to do.
+pub(crate) fn advice<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, group: Option<u64>) -> Option<String> {
+    let unfit = Unfit::of(metrics)?;
+    let place = group.map_or("its cluster".to_owned(), |group| format!("the group {group}"));
+    Some(unfit.advice(metrics.id, &place, votes_alone(metrics)))
+}
+
+/// Why a node that votes alone takes no writes, if another leader knows it on another store: it has formed its cluster a second time.
+pub(crate) fn of_a_twin<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<String> {
+    (metrics.misfit == Some(Misfit::OtherStore) && votes_alone(metrics)).then(|| {
+        "it has formed a cluster of its own on a new directory, and the first one still runs. Stop it, keep this directory, and \
+         let it join on a new one"
+            .to_owned()
+    })
+}
+
+pub(crate) fn votes_alone<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+    metrics.membership.membership.voter_ids().into_iter().eq([metrics.id])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_sent_to_member_replace_only_if_others_have_the_true_data() {
+        for (unfit, alone, remedy) in [
+            (Unfit::SetBack, false, "member replace 3"),
+            (Unfit::LostVote, false, "member replace 3"),
+            (Unfit::OtherStore, true, "member replace 3"),
+            (Unfit::SetBack, true, "restore a backup"),
+            (Unfit::LostVote, true, "raftctl recover"),
+            (Unfit::Contradicted, false, "only true copy"),
+            (Unfit::Contradicted, true, "only true copy"),
+        ] {
+            let advice = unfit.advice(3, "its cluster", alone);
+            assert!(advice.contains(remedy) && !advice.contains("empty"), "{advice}");
+            assert_eq!(advice.contains("member replace"), remedy.contains("member replace"), "{advice}");
+        }
+    }
+
+    #[test]
+    fn a_misfit_of_a_later_release_is_treated_as_one_that_may_be_sound() {
+        assert_eq!(serde_json::from_str::<Unfit>("\"new_kind\"").unwrap(), Unfit::Contradicted);
+    }
+}

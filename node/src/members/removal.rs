@@ -1,0 +1,186 @@
+//! Removes nodes from the cluster, unless a group needs them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft_client::{Consistency, WriteError};
+use openraft_core::RaftMetrics;
+use openraft_engine::{BasicNode, MembershipChange, Timestamp};
+use tokio::sync::MutexGuard;
+
+use super::census::{CENSUS_WITHIN, Census, named};
+use crate::order::carry_out::{Changed, Order, removal};
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Removal {
+    /// The node.
+    pub id: u64,
+    /// Begin without asking whether the other voters run; see [`RaftNode::force_change_members`].
+    pub force: bool,
+    /// Remove it even if a group then has no majority of voters that answer and are in the cluster. Such a group takes no writes
+    /// once the node is switched off, and its data may be lost.
+    pub despite_groups: bool,
+}
+
+impl Removal {
+    /// The removal of the node `id`, with all checks.
+    pub fn of(id: u64) -> Self {
+        Self { id, force: false, despite_groups: false }
+    }
+}
+
+/// Takes the nodes that `change` removes out of `members`, and adds those that it adds.
+fn apply(change: &MembershipChange<u64, BasicNode>, members: &mut BTreeSet<u64>) {
+    match change {
+        MembershipChange::AddLearners(nodes) => members.extend(nodes.keys()),
+        MembershipChange::RemoveNodes(ids) => members.retain(|id| !ids.contains(id)),
+        MembershipChange::ReplaceNodes(nodes) => *members = nodes.keys().copied().collect(),
+        MembershipChange::Batch(changes) => changes.iter().for_each(|change| apply(change, members)),
+        _ => {}
+    }
+}
+
+/// Whether `change` removes a node from some membership.
+fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
+    match change {
+        MembershipChange::RemoveNodes(_) | MembershipChange::ReplaceNodes(_) => true,
+        MembershipChange::Batch(changes) => changes.iter().any(may_remove),
+        _ => false,
+    }
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Like [`remove_member`](Self::remove_member), without the checks that `how` skips. Returns the index of the committed entry
+    /// with the new membership, or `None` if the node is not a member.
+    ///
+    /// # Errors
+    /// Like [`change_members`](Self::change_members).
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the node may still be removed.
+    pub async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
+        match how.despite_groups {
+            true => self.order(Order::change(removal(how.id), how.force)).await,
+            false => self.change_unless_needed(removal(how.id), how.force).await,
+        }
+    }
+
+    /// Changes the members, unless that removes a node of the cluster which a group needs.
+    pub(crate) async fn change_unless_needed(
+        &self,
+        change: MembershipChange<u64, BasicNode>,
+        force: bool,
+    ) -> Result<Option<u64>, WriteError> {
+        if !may_remove(&change) || self.replica.group().is_some() {
+            return self.order(Order::change(change, force)).await;
+        }
+        let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
+        loop {
+            let census = self.census(None, CENSUS_WITHIN).await;
+            check_groups(&census, &change)?;
+            if let Changed::Done(index) = self.change_as_found(&census, change.clone(), force, end).await? {
+                return Ok(index);
+            }
+        }
+    }
+
+    /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the membership.
+    async fn turn_to_remove(&self) -> MutexGuard<'_, ()> {
+        if let Ok(turn) = self.host().removing.try_lock() {
+            return turn;
+        }
+        let turn = self.host().removing.lock().await;
+        // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
+        let _ = self.confirm_read(Consistency::Linearizable).await;
+        turn
+    }
+
+    /// When a write that begins now is given up.
+    pub(crate) fn end_of_a_write(&self) -> Timestamp {
+        self.host().env.now() + Duration::from_millis(self.config().write_timeout_ms)
+    }
+
+    /// Changes the members if they are still those of `census`: another node may have removed one since. If they are not, waits
+    /// until this node knows that the other change is finished, or until `end`.
+    pub(crate) async fn change_as_found(
+        &self,
+        census: &Census,
+        change: MembershipChange<u64, BasicNode>,
+        force: bool,
+        end: Timestamp,
+    ) -> Result<Changed, WriteError> {
+        let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
+        let Some(membership) = census.membership.filter(|_| is_understood) else {
+            return self.order(Order::change(change, force)).await.map(Changed::Done);
+        };
+        let changed = self.order(Order::ChangeIf { change, force, membership }).await?;
+        if changed != Changed::OtherMembership {
+            return Ok(changed);
+        }
+        let (env, mut metrics) = (&self.host().env, self.raft().metrics());
+        let has_changed = |metrics: &RaftMetrics<C>| {
+            let stored = &metrics.membership;
+            stored.log_id != Some(membership)
+                && stored.log_id <= metrics.committed
+                && !stored.membership.is_joint()
+        };
+        let knows_others = async { metrics.wait_for(has_changed).await.is_ok() };
+        let in_time =
+            env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false);
+        if !in_time {
+            // An earlier attempt of this order, whose answer was lost, may have made that change.
+            let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
+            return Err(WriteError::OutcomeUnknown { reason });
+        }
+        Ok(changed)
+    }
+}
+
+/// Refuses a change that removes a node which a group needs.
+fn check_groups(census: &Census, change: &MembershipChange<u64, BasicNode>) -> Result<(), WriteError> {
+    let members: BTreeSet<u64> = census.members.keys().copied().collect();
+    let mut staying = members.clone();
+    apply(change, &mut staying);
+    let leaving = &members - &staying;
+    let endangered = census.endangered_by(&leaving);
+    if endangered.is_empty() {
+        return Ok(());
+    }
+    Err(WriteError::Refused {
+        reason: format!(
+            "without {}, {} would have no majority of voters that answer and are in the cluster. First move those replicas to \
+             other nodes, or start the voters that do not answer. To remove it anyway, use --despite-groups \
+             (?despite_groups=true)",
+            named("node", &leaving),
+            named("group", &endangered)
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_engine::{NewNode, StoreId};
+
+    use super::*;
+
+    #[test]
+    fn every_change_that_removes_nodes_is_recognised() {
+        use MembershipChange::*;
+        let node = NewNode { store_id: StoreId(1), node: BasicNode::new("host:1"), promote: true };
+        for (change, left) in [
+            (removal(2), vec![1, 3]),
+            (ReplaceNodes([(1, node)].into()), vec![1]),
+            (Batch(vec![RemoveVoters([1].into()), removal(3)]), vec![1, 2]),
+            (ReplaceVoters([1].into()), vec![1, 2, 3]),
+        ] {
+            let mut members = BTreeSet::from([1, 2, 3]);
+            apply(&change, &mut members);
+            assert_eq!(may_remove(&change), left.len() < 3, "{change:?}");
+            assert_eq!(Vec::from_iter(members), left, "{change:?}");
+        }
+    }
+}

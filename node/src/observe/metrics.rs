@@ -1,0 +1,316 @@
+//! What a node counts, and the metrics that it shows in the text form of Prometheus. `docs/monitoring.md` lists them.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft_adapters::engine::LogIdOptionExt;
+use openraft_core::{LeadershipChange, LeadershipGuard, Raft, TimeCounts, WriteError};
+use openraft_network_http::{LaneTraffic, PeerTraffic};
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// The form of [`RaftNode::prometheus`], for the header `content-type`.
+pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
+
+/// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
+const SHORTEST: f64 = 0.0001;
+const FACTOR: f64 = 2.0;
+const BUCKETS: u16 = 18;
+
+type Label = [(&'static str, String); 1];
+
+fn label(name: &'static str, value: impl ToString) -> Label {
+    [(name, value.to_string())]
+}
+
+/// What a node counts itself.
+pub(crate) struct Counters {
+    by_outcome: Family<Label, Counter>,
+    done: Counter,
+    not_proposed: Counter,
+    overloaded: Counter,
+    unknown: Counter,
+    duration: Histogram,
+    /// The sum of all values in `duration`, in microseconds.
+    duration_us: AtomicU64,
+    leader_changes: Counter,
+}
+
+impl Counters {
+    pub(crate) fn new() -> Arc<Self> {
+        let by_outcome = Family::<Label, Counter>::default();
+        let of = |outcome: &str| by_outcome.get_or_create_owned(&label("outcome", outcome));
+        let (done, not_proposed) = (of("done"), of("not_proposed"));
+        let (overloaded, unknown) = (of("overloaded"), of("unknown"));
+        let duration = Histogram::new(exponential_buckets(SHORTEST, FACTOR, BUCKETS));
+        let leader_changes = Counter::default();
+        let duration_us = AtomicU64::new(0);
+        Arc::new(Self {
+            by_outcome,
+            done,
+            not_proposed,
+            overloaded,
+            unknown,
+            duration,
+            duration_us,
+            leader_changes,
+        })
+    }
+
+    /// Counts a write that this node has taken as the leader.
+    pub(crate) fn note_write<C: NodeTypeConfig, T>(&self, result: &Result<T, WriteError<C>>, took: Duration) {
+        let counter = match result {
+            Ok(_) => {
+                self.duration.observe(took.as_secs_f64());
+                self.duration_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+                &self.done
+            }
+            Err(
+                WriteError::NotLeader(_)
+                | WriteError::NotProposedInTime
+                | WriteError::TooLarge { .. }
+                | WriteError::NoSessions { .. },
+            ) => &self.not_proposed,
+            Err(WriteError::Overloaded { .. }) => &self.overloaded,
+            Err(_) => &self.unknown,
+        };
+        counter.inc();
+    }
+
+    /// How many writes this node has carried out as the leader.
+    pub(crate) fn writes(&self) -> u64 {
+        self.done.get()
+    }
+
+    /// How long they took together, in microseconds.
+    pub(crate) fn write_time_us(&self) -> u64 {
+        self.duration_us.load(Ordering::Relaxed)
+    }
+
+    /// Counts the leaders that this node learns of, until the returned guard is dropped.
+    pub(crate) fn watch_leaders<C: NodeTypeConfig>(self: &Arc<Self>, raft: &Raft<C>) -> LeadershipGuard<C> {
+        let counters = self.clone();
+        raft.on_leadership_change(move |change| {
+            if let LeadershipChange::Changed { leader: Some(_), .. } = change {
+                counters.leader_changes.inc();
+            }
+        })
+    }
+}
+
+impl fmt::Debug for Counters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Counters({} writes)", self.done.get())
+    }
+}
+
+/// A histogram of times that were counted elsewhere.
+#[derive(Debug)]
+struct Times(TimeCounts);
+
+impl EncodeMetric for Times {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let limit =
+            |limit: Duration| if limit == Duration::MAX { f64::INFINITY } else { limit.as_secs_f64() };
+        let buckets: Vec<_> = self.0.counts.iter().map(|(time, count)| (limit(*time), *count)).collect();
+        let all = buckets.iter().map(|(_, count)| count).sum();
+        encoder.encode_histogram::<NoLabelSet>(self.0.sum.as_secs_f64(), all, &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+/// The metrics of one answer.
+struct Shown(Registry);
+
+impl Shown {
+    fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
+        let gauge = Gauge::<i64>::default();
+        gauge.set(value.try_into().unwrap_or(i64::MAX));
+        self.0.register(name, help, gauge);
+    }
+
+    /// An index in the log. There is none before the first entry.
+    fn index(&mut self, name: &str, help: &str, index: Option<u64>) {
+        if let Some(index) = index {
+            self.gauge(name, help, index);
+        }
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: u64) {
+        let counter = Counter::<u64>::default();
+        counter.inc_by(value);
+        self.0.register(name, help, counter);
+    }
+
+    fn counters(&mut self, name: &str, help: &str, values: Vec<(Label, u64)>) {
+        let family = Family::<Label, Counter>::default();
+        for (label, value) in values {
+            family.get_or_create(&label).inc_by(value);
+        }
+        self.0.register(name, help, family);
+    }
+
+    fn gauges<T: TryInto<i64>>(
+        &mut self,
+        name: &str,
+        help: &str,
+        values: impl IntoIterator<Item = (Label, T)>,
+    ) {
+        let family = Family::<Label, Gauge>::default();
+        for (label, value) in values {
+            family.get_or_create(&label).set(value.try_into().unwrap_or(i64::MAX));
+        }
+        self.0.register(name, help, family);
+    }
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// The metrics of this node in the text form of Prometheus, whose name is [`PROMETHEUS`]. `GET /node/v1/metrics` answers with
+    /// them.
+    pub fn prometheus(&self) -> String {
+        let (status, metrics) = (self.status(), self.raft().metrics().borrow().clone());
+        let mut shown = Shown(Registry::with_prefix("raft"));
+        let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
+        let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
+        shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));
+        shown.gauge("term", "The term of the vote in force", status.term);
+        shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
+        // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
+        let serves = self.why_not_ready().is_none()
+            && metrics.damaged.is_none()
+            && self.misfits_in_groups().is_empty();
+        shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
+        let help = "The nodes that lead groups of this one, and to which it cannot connect";
+        shown.gauge("leaders_undialled", help, self.host().dials.lock().lost_leaders().len());
+        let counters = &self.host().counters;
+        let changes = counters.leader_changes.clone();
+        shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
+
+        shown.index("log_last_index", "The last entry of the log, durable or not", metrics.last_log.index());
+        shown.index(
+            "log_flushed_index",
+            "The last entry that is durable on this node",
+            metrics.flushed.index(),
+        );
+        shown.index("log_committed_index", "The last entry known to be committed", metrics.committed.index());
+        shown.index("log_applied_index", "The last entry applied on this node", metrics.applied.index());
+        shown.index(
+            "log_snapshot_index",
+            "The last entry that the snapshot covers",
+            metrics.snapshot.index(),
+        );
+        shown.index("log_purged_index", "The last entry removed from the log", metrics.purged.index());
+
+        let membership = &metrics.membership.membership;
+        let voters = membership.voter_ids().len();
+        let learners = membership.nodes().len() - voters;
+        let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
+        shown.gauges("members", "The nodes of the cluster", members);
+        let end = metrics.last_log.next_index();
+        let lag = |(id, follower): (&u64, &openraft_core::FollowerMetrics<C>)| {
+            (label("follower", id), end.saturating_sub(follower.matched.next_index()))
+        };
+        let help = "On the leader: how many entries a follower does not have yet";
+        shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
+        let answers = |(id, follower): (&u64, &openraft_core::FollowerMetrics<C>)| {
+            (label("follower", id), i64::from(follower.reachable))
+        };
+        let help = "On the leader: 1 for a follower that answers";
+        shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
+
+        let help = "Proposals that this node took as the leader, by outcome";
+        shown.0.register("writes", help, counters.by_outcome.clone());
+        let help = "The time from a proposal to its answer, on the leader";
+        shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
+        let times = self.raft().write_times();
+        let help = "The time from a proposal until the leader knew that a quorum had it";
+        shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
+        let help = "The time from the commit of a proposal until the leader had applied it";
+        shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
+        shown.gauge("memory_held_bytes", "Bytes of entries in the memory budget", metrics.held_bytes);
+        shown.gauge("memory_limit_bytes", "The limit of that", metrics.held_bytes_limit);
+        shown.gauge(
+            "uncommitted_bytes",
+            "Bytes of entries that are not committed",
+            metrics.uncommitted_bytes,
+        );
+        if let Some(disk) = &status.disk {
+            shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
+            shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
+            shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
+            shown.gauge(
+                "disk_needed_bytes",
+                "With less left, the node writes no snapshot",
+                disk.needed_bytes,
+            );
+            let longest = Gauge::<f64, AtomicU64>::default();
+            longest.set(disk.longest_sync_us as f64 / 1e6);
+            let help = "The longest sync of the log";
+            shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
+        }
+        let traffic = self.traffic().list();
+        let lanes = |count: fn(&LaneTraffic) -> u64| {
+            let sum = move |sent: &PeerTraffic| {
+                [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum::<u64>()
+            };
+            traffic.iter().map(move |(id, sent)| (label("peer", id), sum(sent))).collect::<Vec<_>>()
+        };
+        shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
+        let help = "Connections to a node that broke, or could not be opened";
+        shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
+        shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
+        let help = "Bytes of committed entries that are not applied";
+        shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
+        let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
+        let both =
+            [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
+        shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
+        let help = "The groups in which the last snapshots of this node have failed";
+        shown.gauge("snapshots_failing", help, self.failing_snapshots().len());
+        shown.gauge(
+            "state_differs",
+            "1 if the state has differed from the leader's",
+            i64::from(metrics.state_hash_mismatch.is_some()),
+        );
+        let help = "Damaged entries of the log that were replaced by those of other nodes";
+        shown.counter("repaired_entries", help, metrics.repaired_entries);
+        let groups = self.group_list();
+        shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
+        let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
+        shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+        let failed = groups.iter().filter(|group| group.role == "failed");
+        shown.gauge(
+            "groups_failed",
+            "Those of them whose replica could not start, or has stopped",
+            failed.count(),
+        );
+        if let Some(tls) = &self.host().tls {
+            let ends = tls.certificate_ends().into_iter();
+            let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));
+            let help = "When a certificate in the node's chain ends, since 1970";
+            shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
+        }
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let tasks = runtime.metrics().num_alive_tasks();
+            shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);
+        }
+        shown.gauge("uptime_seconds", "How long the node has run", status.uptime_s);
+
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
+        text
+    }
+}

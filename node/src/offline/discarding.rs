@@ -1,0 +1,190 @@
+//! Drops a node's replica of a group, and keeps its data in a subdirectory.
+//!
+//! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new store, as its group 0.
+
+use std::fmt::Display;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, flushed};
+use openraft_engine::{BasicNode, LogIdOptionExt};
+use openraft_multi::GroupError;
+use openraft_storage_sled::{SledOptions, SledStore};
+
+use super::files::{remove, sync_dir};
+use crate::app::groups::DISCARDS_ITSELF;
+use crate::app::pipe::CHUNK_BYTES;
+use crate::parts::{GROUP, NodeTypeConfig};
+use crate::raft_node::RaftNode;
+
+/// How much of the log is read at once, in bytes.
+const READ_BYTES: u64 = 4 << 20;
+
+/// The order to drop a node's replica of a group. For [`RaftNode::discard`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Discard {
+    /// The group.
+    pub group: u64,
+    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from that one on.
+    pub force: bool,
+}
+
+impl Discard {
+    /// The order for `group`, which is refused unless everything can be kept.
+    pub fn of(group: u64) -> Self {
+        Self { group, force: false }
+    }
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Drops this node's replica of a group in whatever state it is, without the consent of the group; see
+    /// [`MultiRaft::discard`](crate::multi::MultiRaft::discard). Use it if [`Groups::leave`](crate::Groups::leave) cannot succeed.
+    ///
+    /// Returns the subdirectory of the node's directory that has the data from then on. A node with this id and program can be
+    /// started on it. It is alone in a cluster of its own, and its state is that of the replica after its last entry, committed or
+    /// not.
+    ///
+    /// # Errors
+    /// [`GroupError::Refused`] if the data cannot be copied, or the node has stores of its own. Then the replica stays. For the
+    /// others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is dropped anyway.
+    pub async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
+        let Discard { group, force } = how;
+        let groups = self.groups().ok_or(GroupError::Stopped)?;
+        let Some(dir) = self.host().rejoining.dir.clone() else {
+            let reason = DISCARDS_ITSELF.to_owned();
+            return Err(GroupError::Refused { group, reason });
+        };
+        let options = SledOptions::new(self.replica().node_id, self.host().cluster_name.clone());
+        let node = BasicNode::new(self.address());
+        let keep = move |log, snapshots| Copying { log, snapshots, force }.keep_in(dir, group, options, node);
+        let place = groups.discard(group, keep).await?;
+        tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
+        Ok(place)
+    }
+}
+
+/// The data of a replica that has stopped. Errors are sentences for the operator.
+struct Copying<C: NodeTypeConfig> {
+    log: Arc<dyn RaftLogStorage<C>>,
+    snapshots: Arc<dyn SnapshotStore<C>>,
+    force: bool,
+}
+
+impl<C: NodeTypeConfig> Copying<C> {
+    /// Returns a new subdirectory of `dir`, which appears when the copy is complete and durable.
+    async fn keep_in(
+        self,
+        dir: PathBuf,
+        group: u64,
+        options: SledOptions<u64>,
+        node: BasicNode,
+    ) -> Result<PathBuf, String> {
+        // The store leaves subdirectories alone whose names begin with `set-aside-`.
+        let partial = dir.join(format!("set-aside-group-{group}.partial"));
+        let path = partial.clone();
+        let store = blocking(move || {
+            remove(&path).map_err(not_written)?;
+            SledStore::<C>::open(&path, options).map_err(not_written)
+        });
+        let store = store.await?;
+        let copied = self.copy_to(&store, node).await;
+        blocking(move || {
+            drop(store);
+            let kept = copied.and_then(|()| give_name(&dir, &partial, group).map_err(not_written));
+            // The replica still has its data.
+            kept.inspect_err(|_| drop(remove(&partial)))
+        })
+        .await
+    }
+
+    async fn copy_to(&self, store: &SledStore<C>, node: BasicNode) -> Result<(), String> {
+        if let Some(snapshot) = self.snapshots.current() {
+            self.copy_snapshot(snapshot, store).await?;
+        }
+        self.copy_log(&*store.log(GROUP)).await?;
+        // A replica that was still joining has no membership.
+        if !store.membership(GROUP).await.map_err(not_written)?.membership.is_empty() {
+            store.found_new_cluster(node).await.map_err(not_written)?;
+        }
+        Ok(())
+    }
+
+    async fn copy_snapshot(&self, snapshot: Snapshot<C>, store: &SledStore<C>) -> Result<(), String> {
+        let (mut writer, mut offset) = (store.snapshots(GROUP).writer(snapshot.meta), 0);
+        while offset < snapshot.source.len() {
+            let piece = match snapshot.source.read_at(offset, CHUNK_BYTES).await {
+                Ok(piece) if piece.is_empty() => return self.unreadable("its snapshot", "it ends early"),
+                Ok(piece) => piece,
+                Err(error) => return self.unreadable("its snapshot", error),
+            };
+            offset += piece.len() as u64;
+            writer.write(piece).await.map_err(not_written)?;
+        }
+        writer.finish().await.map_err(not_written)
+    }
+
+    async fn copy_log(&self, to: &dyn RaftLogStorage<C>) -> Result<(), String> {
+        let state = match self.log.log_state().await {
+            Ok(state) => state,
+            Err(error) => return self.unreadable("its log", error),
+        };
+        // The store shows no snapshot if it cannot read its description.
+        let covered = self.snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
+        if covered.next_index() < state.purged.next_index() {
+            self.unreadable("its snapshot", "it is damaged or missing")?;
+        }
+        if let Some(purged) = state.purged {
+            flushed(|io| to.purge(purged, io)).await.map_err(not_written)?;
+        }
+        let (reader, mut next, end) =
+            (self.log.reader(), state.purged.next_index(), state.last_log_id.next_index());
+        let mut max_bytes = READ_BYTES;
+        while next < end {
+            match reader.read(next..end, max_bytes).await {
+                Ok(entries) => {
+                    next += entries.len() as u64;
+                    flushed(|io| to.append(entries, io)).await.map_err(not_written)?;
+                }
+                // The fault may be in a later entry: go on with one entry at a time.
+                Err(_) if max_bytes > 0 => max_bytes = 0,
+                Err(error) => return self.unreadable(&format!("entry {next} of its log"), error),
+            }
+        }
+        Ok(())
+    }
+
+    fn unreadable(&self, what: &str, cause: impl ToString) -> Result<(), String> {
+        let cause = cause.to_string();
+        if !self.force {
+            return Err(format!(
+                "the replica stays, because {what} cannot be read ({cause}). To drop it anyway, copy the node's directory while \
+                 the node is stopped, and then use ?force=true"
+            ));
+        }
+        tracing::warn!(cause, "the copy of the replica is incomplete: {what} cannot be read");
+        Ok(())
+    }
+}
+
+/// Gives the complete copy `partial` a name in `dir` that no earlier one has.
+fn give_name(dir: &Path, partial: &Path, group: u64) -> std::io::Result<PathBuf> {
+    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("set-aside-group-{group}-{number}")));
+    let place = places.find(|place| !place.exists()).expect("no directory has so many entries");
+    fs::rename(partial, &place)?;
+    sync_dir(dir).map(|()| place)
+}
+
+fn not_written(cause: impl Display) -> String {
+    format!("the replica stays, because its data cannot be copied: {cause}")
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(not_written)?
+}

@@ -1,0 +1,203 @@
+//! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once.
+
+pub(crate) mod reading;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft_adapters::{GroupStore, Identity, IdentityStore, StorageError};
+use openraft_engine::LogId;
+use openraft_storage_sled::{OpenError, SledStore};
+use serde::Serialize;
+
+use self::reading::{examine, has_ended};
+use super::any_types::AnyTypes;
+use crate::observe::status::MemberStatus;
+use crate::parts::GROUP;
+
+/// The store of a node that does not run.
+pub(crate) type Store = Arc<SledStore<AnyTypes>>;
+
+/// What the directory of a node holds. The node must not run.
+///
+/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes no byte, also in
+/// a directory of an earlier release, and works on a read-only disk.
+///
+/// ```no_run
+/// # async fn run() -> Result<(), openraft_node::ExaminationError> {
+/// let found = openraft_node::Examination::read("/var/lib/counter").await?;
+/// for group in &found.groups {
+///     println!("group {}: {} entries, damaged: {:?}", group.group, group.entries, group.damage);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Examination {
+    /// The directory.
+    pub dir: PathBuf,
+    /// The node that ran on it.
+    pub id: u64,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// The id of the store, which the cluster knows.
+    pub store_id: String,
+    /// The id of the cluster; `None` if the node was in none yet, or its database has lost the id.
+    pub cluster_id: Option<String>,
+    /// Its groups. The group 0 belongs to the cluster as a whole.
+    pub groups: Vec<GroupExamination>,
+    /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is behind its log.
+    pub damage: Vec<String>,
+}
+
+/// What a node has of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupExamination {
+    /// The number of the group.
+    pub group: u64,
+    /// The term of the last vote.
+    pub term: u64,
+    /// The node for which it voted; `None` if it has never voted.
+    pub voted_for: Option<u64>,
+    /// The last entry that is no longer in the log, because a snapshot covers it.
+    pub purged: Option<LogId<u64>>,
+    /// The last entry of the log.
+    pub last_log_id: Option<LogId<u64>>,
+    /// The last entry that the node knew to be committed. It may be behind.
+    pub committed: Option<LogId<u64>>,
+    /// How many entries the log has.
+    pub entries: u64,
+    /// How many of them are writes of the application.
+    pub writes: u64,
+    /// How many bytes the entries have.
+    pub bytes: u64,
+    /// The index of the largest entry.
+    pub largest_index: Option<u64>,
+    /// The size of the largest entry, in bytes.
+    pub largest_bytes: u64,
+    /// The last entry that the snapshot covers.
+    pub snapshot: Option<LogId<u64>>,
+    /// The length of the snapshot, in bytes.
+    pub snapshot_bytes: u64,
+    /// The members, by the last membership in log or snapshot.
+    pub members: Vec<MemberStatus>,
+    /// What cannot be read, or does not fit its checksum.
+    pub damage: Vec<String>,
+    /// The random id of the group. Groups with the same number and different ids have nothing in common. `None` for the group
+    /// 0, which has the id of the cluster, and for a replica that was not admitted yet.
+    pub group_id: Option<String>,
+    /// The indexes of the entries that cannot be read, in ascending order.
+    pub damaged_entries: Vec<Range<u64>>,
+    /// Whether the replica has a snapshot that cannot be read.
+    pub snapshot_is_damaged: bool,
+    /// Why the replica takes no part in its group, if it does not.
+    pub fault: Option<LogFault>,
+    /// Whether the node has left the group, or the group has ended. The next start removes what is left of it.
+    pub has_ended: bool,
+    /// The first entry of each leader in the log.
+    #[serde(skip)]
+    pub(crate) leader_starts: Vec<LogId<u64>>,
+    /// Whether the state machine has the state up to `purged` in a place of its own.
+    #[serde(skip)]
+    pub(crate) has_own_snapshot: bool,
+}
+
+/// Why a replica takes no part in its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogFault {
+    /// A part of the log is lost, perhaps with the last vote.
+    LostVote,
+    /// The directory has lost writes that it had acknowledged, or is an older copy.
+    SetBack,
+    /// A leader had other entries in the place of committed ones. This directory may have the true ones.
+    Contradicted,
+}
+
+/// Why a directory was not examined.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExaminationError {
+    /// The directory cannot be opened.
+    #[error(transparent)]
+    Directory(#[from] OpenError),
+    /// Something that concerns all groups cannot be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl Examination {
+    /// Reads everything in the directory of a node that does not run.
+    ///
+    /// # Errors
+    /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other damage is a part of the
+    /// result.
+    pub async fn read(dir: impl AsRef<Path>) -> Result<Self, ExaminationError> {
+        let dir = dir.as_ref();
+        let store = open(dir, SledStore::open_read_only).await??;
+        Ok(Self::of(dir, &store).await?)
+    }
+
+    /// Reads everything in `store`, which was opened from `dir`.
+    pub(crate) async fn of(dir: &Path, store: &Store) -> Result<Self, StorageError> {
+        let Identity { replica, cluster_name, cluster_id } = store.identity();
+        let mut damage = store.damage();
+        if damage.is_empty() && store.is_set_back() {
+            damage.push(reading::describe(LogFault::SetBack).to_owned());
+        }
+        let records = GroupStore::records(&**store).unwrap_or_else(|error| {
+            damage.push(error.to_string());
+            Default::default()
+        });
+        let mut numbers: BTreeSet<u64> = store.groups()?.into_iter().chain(store.snapshot_groups()).collect();
+        numbers.extend(records.iter().filter(|(_, record)| !has_ended(record)).map(|(group, _)| group));
+        // Its log may be gone altogether.
+        numbers.extend(store.is_set_back().then_some(GROUP));
+        let mut groups = Vec::new();
+        for group in numbers {
+            groups.push(examine(store, group, records.get(&group)).await);
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            id: replica.node_id,
+            cluster: cluster_name,
+            store_id: replica.store_id.to_string(),
+            cluster_id: cluster_id.map(|id| id.to_string()),
+            groups,
+            damage,
+        })
+    }
+
+    /// Whether anything is damaged, missing, set back or contradicted.
+    pub fn is_damaged(&self) -> bool {
+        !self.damage.is_empty() || self.groups.iter().any(|group| !group.damage.is_empty())
+    }
+
+    /// What the directory has of the group with this number.
+    pub fn group(&self, group: u64) -> Option<&GroupExamination> {
+        let at = self.groups.binary_search_by_key(&group, |found| found.group).ok()?;
+        Some(&self.groups[at])
+    }
+
+    /// Whether this node is the only voter of its cluster and of each of its groups.
+    pub fn is_only_voter(&self) -> bool {
+        let members = self.groups.iter().filter(|group| !group.has_ended).flat_map(|group| &group.members);
+        let mut voters = members.filter(|member| member.voter).peekable();
+        voters.peek().is_some() && voters.all(|member| member.id == self.id)
+    }
+}
+
+/// Opens `dir` with `how`, on a thread that may block.
+pub(crate) async fn open(
+    dir: &Path,
+    how: fn(&Path) -> Result<Store, OpenError>,
+) -> Result<Result<Store, OpenError>, StorageError> {
+    let path = dir.to_owned();
+    let opened = tokio::task::spawn_blocking(move || how(&path)).await;
+    opened.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))
+}

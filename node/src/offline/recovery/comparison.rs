@@ -1,0 +1,175 @@
+//! Which of the surviving directories to recover: the one that loses nothing that another has, in any group.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use openraft_engine::{LogId, LogIdOptionExt};
+use serde::Serialize;
+
+use super::Survivor;
+use super::plan::{Plan, entries};
+use crate::offline::examination::{Examination, GroupExamination, LogFault};
+
+/// What a recovery of each surviving directory would keep and lose. It only computes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// One for each directory, in their order.
+    pub choices: Vec<Choice>,
+    /// Every group that a directory has, in ascending order. Empty if the directories cannot be compared.
+    pub groups: Vec<GroupComparison>,
+    /// Why the directories cannot be compared, if they cannot.
+    pub incomparable: Option<String>,
+    /// The index of the choice that loses nothing that another directory has. Of several, the least damaged. `None` if each
+    /// loses something.
+    pub best: Option<usize>,
+}
+
+/// What the recovery of one directory would mean.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Choice {
+    /// The directory.
+    pub dir: PathBuf,
+    /// Why no node could start on it.
+    pub obstacle: Option<String>,
+    /// The directories from which its damage is filled. The other fields assume that [`Survivor::prepare`] gets them.
+    pub fill_from: Vec<PathBuf>,
+    /// What would be mended, cut off or given up.
+    pub changes: Vec<String>,
+    /// What other directories have, and the new cluster would lack.
+    pub losses: Vec<String>,
+    /// What else it may lack.
+    pub cautions: Vec<String>,
+}
+
+/// Which directories hold most of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupComparison {
+    /// The number of the group.
+    pub group: u64,
+    /// Those whose recovery keeps all that any directory has of it. There may be none.
+    pub holds_most: Vec<PathBuf>,
+}
+
+impl Comparison {
+    /// Compares the directories.
+    pub fn of(survivors: &[Survivor]) -> Self {
+        let found: Vec<_> = survivors.iter().map(|survivor| &survivor.examination).collect();
+        match survivors.iter().find(|survivor| survivor.unfinished) {
+            // Its logs end with entries of the new cluster, which would outrank those of the old one.
+            Some(begun) if survivors.len() > 1 => {
+                Self::apart(&found, format!("a recovery of {} was begun: finish it", begun.dir.display()))
+            }
+            _ => Self::of_examined(&found),
+        }
+    }
+
+    pub(super) fn of_examined(found: &[&Examination]) -> Self {
+        if let Some([one, other]) = found.array_windows().find(|[one, other]| !one.is_of_same_cluster(other))
+        {
+            let verdict = if one.has_lost_cluster_id() || other.has_lost_cluster_id() {
+                "may belong to different clusters: the id is lost, and neither knows the other as a member"
+            } else {
+                "belong to different clusters"
+            };
+            let (one, other) = (one.dir.display(), other.dir.display());
+            return Self::apart(found, format!("{one} and {other} {verdict}"));
+        }
+        let numbers: BTreeSet<_> =
+            found.iter().flat_map(|one| &one.groups).map(|group| group.group).collect();
+        let mut groups: Vec<_> =
+            numbers.into_iter().map(|group| GroupComparison { group, holds_most: Vec::new() }).collect();
+        let mut choices = Vec::new();
+        for (at, own) in found.iter().enumerate() {
+            let others = [&found[..at], &found[at + 1..]].concat();
+            let plan = Plan::of(own, &others);
+            let mut choice = Choice::of(own, &plan);
+            for GroupComparison { group, holds_most } in &mut groups {
+                let (kept, before) = (plan.last_kept(*group), choice.losses.len());
+                others.iter().for_each(|other| choice.compare(*group, own.group(*group), kept, other));
+                if kept.is_some() && choice.losses.len() == before {
+                    holds_most.push(own.dir.clone());
+                }
+            }
+            choices.push(choice);
+        }
+        let whole =
+            (0..choices.len()).filter(|at| choices[*at].obstacle.is_none() && choices[*at].losses.is_empty());
+        let best = whole.min_by_key(|at| (found[*at].is_damaged(), choices[*at].changes.len()));
+        Self { choices, groups, incomparable: None, best }
+    }
+
+    fn apart(found: &[&Examination], reason: String) -> Self {
+        let choices = found.iter().map(|own| Choice::of(own, &Plan::of(own, &[]))).collect();
+        Self { choices, groups: Vec::new(), incomparable: Some(reason), best: None }
+    }
+}
+
+impl Choice {
+    fn of(own: &Examination, plan: &Plan) -> Self {
+        let is_voter =
+            |group: &GroupExamination| group.members.iter().any(|member| member.id == own.id && member.voter);
+        let learners =
+            own.groups.iter().filter(|group| plan.last_kept(group.group).is_some() && !is_voter(group));
+        let caution = |group: &GroupExamination| {
+            format!("group {}: this node was no voter; it may still have been catching up", group.group)
+        };
+        Self {
+            dir: own.dir.clone(),
+            obstacle: plan.obstacle(),
+            fill_from: plan.used_sources(),
+            changes: plan.describe(),
+            losses: Vec::new(),
+            cautions: learners.map(caution).collect(),
+        }
+    }
+
+    /// Notes what `other` has of `group` that a state lacks which is made from `own` and ends with `kept`.
+    fn compare(
+        &mut self,
+        group: u64,
+        own: Option<&GroupExamination>,
+        kept: Option<LogId<u64>>,
+        other: &Examination,
+    ) {
+        let Some(theirs) = other.group(group).filter(|theirs| !theirs.has_ended) else { return };
+        let Some(last) = theirs.last_readable() else { return };
+        let dir = other.dir.display();
+        let (Some(own), Some(kept)) = (own, kept) else {
+            let why =
+                if own.is_some() { "nothing of it can be used here" } else { "this node has no replica" };
+            self.losses.push(format!("group {group}: all that {dir} has, up to entry {}; {why}", last.index));
+            return;
+        };
+        // Entries that `own` has purged were committed, and count as equal.
+        let lacks =
+            |id: LogId<u64>| id.index > kept.index || own.log_id_at(id.index).is_some_and(|here| here != id);
+        let committed = theirs.committed.filter(|id| theirs.holds(*id)).max(theirs.snapshot).min(Some(last));
+        let contradicted = [own, theirs].iter().any(|one| one.fault == Some(LogFault::Contradicted));
+        let loss = if own.group_id.is_some() != theirs.group_id.is_some() {
+            format!("perhaps all that {dir} has: one of the two has lost the id of the group")
+        } else if own.group_id != theirs.group_id {
+            format!("all that {dir} has: that is another group with the same number")
+        } else if !own.is_of_same_group(theirs) {
+            format!(
+                "perhaps all that {dir} has: both have lost the id of the group, and they know no common member"
+            )
+        } else if last > kept && theirs.holds(kept) {
+            format!("{} of {dir}", entries(&(Some(kept).next_index()..Some(last).next_index())))
+        } else if last > kept {
+            format!("the entries of {dir} up to {} (term {})", last.index, last.leader_id.term)
+        } else if committed.is_some_and(lacks) || (contradicted && !own.holds(last)) {
+            format!("committed entries of {dir}: the two logs contradict each other")
+        } else {
+            if lacks(last) {
+                self.cautions.push(format!(
+                    "group {group}: a later leader has replaced the last entries of {dir}, which were not known to be committed"
+                ));
+            }
+            return;
+        };
+        self.losses.push(format!("group {group}: {loss}"));
+    }
+}

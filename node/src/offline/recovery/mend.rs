@@ -1,0 +1,116 @@
+//! Carries out a plan in the store. After a crash, the next recovery makes a new plan from what it finds.
+
+use std::ops::Range;
+
+use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
+use openraft_engine::SavedVote;
+
+use super::plan::{Fate, Kept, Plan, SnapshotStep};
+use crate::app::pipe::CHUNK_BYTES;
+use crate::offline::examination::Store;
+use crate::offline::examination::reading::{examine, has_ended};
+use crate::parts::GROUP;
+
+/// Leaves each group of `store` with a state that has no gap, or removes it.
+pub(super) async fn carry_out(plan: &Plan, store: &Store, sources: &[Store]) -> Result<(), StorageError> {
+    if plan.gives_up() && !store.is_recovering() {
+        // If the recovery ends early, the node must not count in its old cluster with a log that was cut.
+        let log = store.log(GROUP);
+        let vote = log.log_state().await?.vote.vote;
+        flushed(|io| log.save_vote(SavedVote::set_back(vote), io)).await?;
+    }
+    for (group, fate) in &plan.groups {
+        match fate {
+            Fate::Kept(kept) => mend(store, *group, kept, sources).await?,
+            Fate::Empty | Fate::GivenUp(_) => remove(store, *group).await?,
+        }
+    }
+    forget_removed(store).await
+}
+
+async fn mend(store: &Store, group: u64, kept: &Kept, sources: &[Store]) -> Result<(), StorageError> {
+    let Kept { snapshot, purge, fills, last, cut } = kept;
+    if *snapshot == SnapshotStep::Keep && purge.is_none() && fills.is_empty() && cut.is_empty() {
+        return Ok(());
+    }
+    let (log, found) = (store.log(group), examine(store, group, None).await);
+    if found.replacing_snapshot().is_some() {
+        // This comes first, because only the snapshot shows that these entries do not count.
+        flushed(|io| log.truncate(found.end_of_log(), io)).await?;
+    }
+    if *snapshot != SnapshotStep::Keep {
+        store.snapshots(group).remove_all().await?;
+    }
+    if let SnapshotStep::TakeFrom(source) = snapshot {
+        copy_snapshot(&sources[*source], store, group).await?;
+    }
+    if let Some(upto) = purge {
+        flushed(|io| log.purge(*upto, io)).await?;
+    }
+    for (indexes, source) in fills {
+        copy_entries(&sources[*source], store, group, indexes.clone()).await?;
+    }
+    if !cut.is_empty() {
+        flushed(|io| log.truncate(cut.start, io)).await?;
+    }
+    let found = examine(store, group, None).await;
+    if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(*last) {
+        let reason = format!("it should be whole up to entry {}: {}", last.index, found.damage.join("; "));
+        return Err(StorageError::message(format!("reading group {group} back"), reason));
+    }
+    Ok(())
+}
+
+async fn copy_snapshot(from: &Store, to: &Store, group: u64) -> Result<(), StorageError> {
+    let lacks = || {
+        StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it ends early")
+    };
+    let Snapshot { meta, source } = from.snapshots(group).current().ok_or_else(lacks)?;
+    let (mut writer, mut offset) = (to.snapshots(group).writer(meta), 0);
+    while offset < source.len() {
+        let piece = source.read_at(offset, CHUNK_BYTES).await?;
+        if piece.is_empty() {
+            return Err(lacks());
+        }
+        offset += piece.len() as u64;
+        writer.write(piece).await?;
+    }
+    writer.finish().await
+}
+
+async fn copy_entries(
+    from: &Store,
+    to: &Store,
+    group: u64,
+    mut indexes: Range<u64>,
+) -> Result<(), StorageError> {
+    let action = || format!("copying entries from {}", from.dir().display());
+    let (reader, log) = (from.log(group).reader(), to.log(group));
+    while !indexes.is_empty() {
+        let read = reader.read(indexes.clone(), CHUNK_BYTES as u64).await;
+        let entries = read.map_err(|error| StorageError::new(action(), &error))?;
+        indexes.start = entries.end_index().ok_or_else(|| StorageError::message(action(), "it has none"))?;
+        flushed(|io| log.repair(entries, io)).await?;
+    }
+    Ok(())
+}
+
+/// Removes a replica as the node itself would: a record that says so outlasts a crash in between.
+async fn remove(store: &Store, group: u64) -> Result<(), StorageError> {
+    let store = &**store;
+    let record = GroupStore::records(store)?.remove(&group);
+    if let Some(record) = record.filter(|record| !has_ended(record)) {
+        GroupStore::record(store, group, Some(GroupRecord { stage: GroupStage::Removed, ..record })).await?;
+    }
+    GroupStore::clear(store, group).await
+}
+
+/// A node does not create a group that it has left, because other nodes have it. In the new cluster, none has.
+async fn forget_removed(store: &Store) -> Result<(), StorageError> {
+    for (group, record) in GroupStore::records(&**store)? {
+        if record.stage == GroupStage::Removed {
+            GroupStore::record(&**store, group, None).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,333 @@
+//! What a recovery makes of each group of a directory, so that the node can start.
+//!
+//! A state is a snapshot and the entries after it, without a gap. The plan chooses the snapshot with which the state reaches
+//! furthest. It takes what is damaged from other directories: within one group, entries with the same log id are equal. At the
+//! first entry that nobody has, it cuts the log off, because the later ones would be applied to another state than they were.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use openraft_engine::{LogId, LogIdOptionExt};
+
+use crate::observe::status::MemberStatus;
+use crate::offline::examination::{Examination, GroupExamination, LogFault};
+use crate::parts::GROUP;
+
+type Id = LogId<u64>;
+
+/// The fate of each group. A *source* is an index into the other directories that were given.
+pub(super) struct Plan {
+    pub(super) groups: BTreeMap<u64, Fate>,
+    sources: Vec<PathBuf>,
+    /// Whether the directory had lost something before: the end of its log, a vote, or records.
+    is_incomplete: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Kept(Kept),
+    /// The replica has received nothing. It would wait for the old members for ever, so it is removed.
+    Empty,
+    /// The replica is removed with what it holds, for this reason.
+    GivenUp(&'static str),
+}
+
+/// How a group gets a state without a gap.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Kept {
+    pub(super) snapshot: SnapshotStep,
+    /// The snapshot covers damaged entries, so the log is purged up to here.
+    pub(super) purge: Option<Id>,
+    /// Damaged entries, and the source that has them.
+    pub(super) fills: Vec<(Range<u64>, usize)>,
+    /// The last entry of the state.
+    pub(super) last: Id,
+    /// The entries after it that the replica had.
+    pub(super) cut: Range<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SnapshotStep {
+    Keep,
+    /// It is damaged, and the log begins with the first entry.
+    Remove,
+    TakeFrom(usize),
+}
+
+impl Plan {
+    /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
+    pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
+        let fate = |group: &GroupExamination| {
+            let same = sources.iter().enumerate().filter_map(|(source, other)| {
+                let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
+                own.is_of_same_cluster(other).then_some((source, found))
+            });
+            (group.group, Fate::of(group, &same.collect::<Vec<_>>()))
+        };
+        let has_lost =
+            |group: &GroupExamination| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack));
+        Self {
+            groups: own.groups.iter().map(fate).collect(),
+            sources: sources.iter().map(|source| source.dir.clone()).collect(),
+            is_incomplete: own.groups.iter().any(has_lost),
+        }
+    }
+
+    /// Why no node could start on the directory, whatever is cut off.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let reason = match self.groups.get(&GROUP) {
+            Some(Fate::Kept(_)) => return None,
+            Some(Fate::GivenUp(reason)) => reason,
+            Some(Fate::Empty) | None => "its log is empty",
+        };
+        Some(format!("nothing of the group 0 can be used, because {reason}"))
+    }
+
+    /// The last entry of `group` that the new cluster will have.
+    pub(super) fn last_kept(&self, group: u64) -> Option<Id> {
+        match self.groups.get(&group)? {
+            Fate::Kept(kept) => Some(kept.last),
+            Fate::Empty | Fate::GivenUp(_) => None,
+        }
+    }
+
+    /// Whether the new cluster lacks something that the directory had.
+    pub(super) fn gives_up(&self) -> bool {
+        self.groups.values().any(|fate| match fate {
+            Fate::Kept(kept) => !kept.cut.is_empty(),
+            Fate::Empty => false,
+            Fate::GivenUp(_) => true,
+        })
+    }
+
+    /// The directories from which something is taken.
+    pub(super) fn used_sources(&self) -> Vec<PathBuf> {
+        let is_used = |source| {
+            self.groups.values().any(|fate| {
+                matches!(fate, Fate::Kept(kept) if kept.snapshot == SnapshotStep::TakeFrom(source)
+                    || kept.fills.iter().any(|(_, from)| *from == source))
+            })
+        };
+        (0..self.sources.len())
+            .filter(|source| is_used(*source))
+            .map(|source| self.sources[source].clone())
+            .collect()
+    }
+
+    /// The changes, as sentences for an operator.
+    pub(super) fn describe(&self) -> Vec<String> {
+        let mut said = Vec::new();
+        if self.is_incomplete {
+            said.push(
+                "a part of the store is lost, perhaps with acknowledged writes; what is left is kept"
+                    .to_owned(),
+            );
+        }
+        for (group, fate) in &self.groups {
+            let steps = match fate {
+                Fate::Kept(kept) => self.describe_steps(kept),
+                Fate::Empty => {
+                    vec!["it is left out, because this node has received nothing of it".to_owned()]
+                }
+                Fate::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
+            };
+            said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
+        }
+        said
+    }
+
+    fn describe_steps(&self, Kept { snapshot, purge, fills, cut, .. }: &Kept) -> Vec<String> {
+        let mut said = Vec::new();
+        match snapshot {
+            SnapshotStep::Keep => {}
+            SnapshotStep::Remove => {
+                said.push("the damaged snapshot is removed; the log is used instead".to_owned())
+            }
+            SnapshotStep::TakeFrom(source) => {
+                said.push(format!("the snapshot is taken from {}", self.sources[*source].display()));
+            }
+        }
+        if let Some(upto) = purge {
+            said.push(format!("the snapshot replaces the log up to entry {}, which has damage", upto.index));
+        }
+        for (indexes, source) in fills {
+            said.push(format!(
+                "the damage in {} is filled from {}",
+                entries(indexes),
+                self.sources[*source].display()
+            ));
+        }
+        if !cut.is_empty() {
+            said.push(format!("the log is cut off at its damage, and loses {}", entries(cut)));
+        }
+        said
+    }
+}
+
+/// Names the entries with these indexes, of which there is at least one.
+pub(super) fn entries(indexes: &Range<u64>) -> String {
+    match indexes.end - indexes.start {
+        1 => format!("entry {}", indexes.start),
+        _ => format!("the entries {} to {}", indexes.start, indexes.end - 1),
+    }
+}
+
+impl Fate {
+    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)]) -> Self {
+        if own.has_ended {
+            return Self::GivenUp("this node has left it, or it was destroyed");
+        }
+        if own.reach().is_none() && !own.snapshot_is_damaged {
+            return Self::Empty;
+        }
+        // Each way to begin, with what its snapshot covers. Those that need no other directory come first.
+        let mut beginnings = Vec::new();
+        if !own.snapshot_is_damaged && own.snapshot >= own.purged {
+            beginnings.push((SnapshotStep::Keep, own.snapshot));
+        } else if own.has_own_snapshot {
+            beginnings.push((SnapshotStep::Keep, own.purged));
+        } else if own.purged.is_none() {
+            beginnings.push((SnapshotStep::Remove, None));
+        }
+        for (source, other) in sources {
+            let fits =
+                other.sound_snapshot().filter(|covered| Some(*covered) >= own.purged && own.holds(*covered));
+            beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
+        }
+        let ways = beginnings.iter().filter_map(|(step, covered)| Kept::after(own, sources, *step, *covered));
+        // By index: a log that the snapshot has replaced may have entries of a later leader.
+        match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
+            Some(kept) => Self::Kept(kept),
+            None if beginnings.is_empty() => Self::GivenUp("its snapshot is damaged or missing"),
+            None => Self::GivenUp("its first entry is damaged or missing"),
+        }
+    }
+}
+
+impl Kept {
+    /// The longest state that begins with a snapshot up to `covered`; `None` if it has no entry.
+    fn after(
+        own: &GroupExamination,
+        sources: &[(usize, &GroupExamination)],
+        snapshot: SnapshotStep,
+        covered: Option<Id>,
+    ) -> Option<Self> {
+        let first = covered.next_index();
+        let mut end = own.end_of_log().max(first);
+        let mut fills: Vec<(Range<u64>, usize)> = Vec::new();
+        let damaged =
+            own.damaged_entries.iter().flat_map(|damaged| damaged.start.max(first)..damaged.end.min(end));
+        let mut gap = None;
+        for index in damaged {
+            let has_it = |(_, other): &&(usize, &GroupExamination)| {
+                other.can_read(index) && other.log_id_at(index) == own.log_id_at(index)
+            };
+            match (sources.iter().find(has_it), fills.last_mut()) {
+                (Some((source, _)), Some((run, from))) if run.end == index && from == source => run.end += 1,
+                (Some((source, _)), _) => fills.push((index..index + 1, *source)),
+                (None, _) => {
+                    gap = Some(index);
+                    break;
+                }
+            }
+        }
+        end = gap.unwrap_or(end);
+        let last = own.log_id_at(end.checked_sub(1)?)?;
+        let covers_damage = own.damaged_entries.first().is_some_and(|damaged| damaged.start < first);
+        let purge = covered.filter(|_| covers_damage);
+        Some(Self { snapshot, purge, fills, last, cut: end..own.reach().next_index() })
+    }
+}
+
+impl Examination {
+    /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to one cluster.
+    pub(super) fn is_of_same_cluster(&self, other: &Self) -> bool {
+        if self.has_lost_cluster_id() || other.has_lost_cluster_id() {
+            return self.cluster == other.cluster && (self.has_member(other) || other.has_member(self));
+        }
+        (&self.cluster, &self.cluster_id) == (&other.cluster, &other.cluster_id)
+    }
+
+    pub(super) fn has_lost_cluster_id(&self) -> bool {
+        self.cluster_id.is_none() && !self.damage.is_empty()
+    }
+
+    fn has_member(&self, other: &Self) -> bool {
+        let mut members = self.group(GROUP).into_iter().flat_map(|group| &group.members);
+        members.any(|member| member.store_id.as_ref() == Some(&other.store_id))
+    }
+}
+
+impl GroupExamination {
+    /// If both have lost the id of the group, the ids of the members' stores show it: each belongs to one group.
+    pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
+        let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
+        self.group_id == other.group_id
+            && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
+    }
+
+    /// The last entry of log or snapshot, whether it can be read or not.
+    pub(super) fn reach(&self) -> Option<Id> {
+        self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))
+    }
+
+    /// The last entry of a snapshot, sound or damaged, to which the log does not lead.
+    pub(super) fn replacing_snapshot(&self) -> Option<Id> {
+        self.snapshot.filter(|covered| {
+            covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
+        })
+    }
+
+    /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ from the true one
+    /// anywhere behind what it knew to be committed, and behind the entries of the snapshot's last leader.
+    pub(super) fn end_of_log(&self) -> u64 {
+        let end = self.last_log_id.next_index();
+        let Some(covered) = self.replacing_snapshot() else { return end };
+        let of_that_leader = self.leader_starts.iter().position(|start| start.leader_id == covered.leader_id);
+        let agrees = of_that_leader.map(|at| self.leader_starts.get(at + 1).map_or(end, |next| next.index));
+        let committed = self.committed.filter(|hint| self.in_log(hint.index) == Some(*hint));
+        committed.max(self.purged).next_index().max(agrees.unwrap_or(0)).min(covered.index)
+    }
+
+    fn in_log(&self, index: u64) -> Option<Id> {
+        let starts = self.leader_starts.partition_point(|start| start.index <= index);
+        let start = self.leader_starts[..starts].last()?;
+        (index < self.last_log_id.next_index()).then_some(Id { index, ..*start })
+    }
+
+    /// The last entry that can be read, in the log or as a part of the snapshot.
+    pub(super) fn last_readable(&self) -> Option<Id> {
+        let end = self.end_of_log();
+        let damaged_end =
+            self.damaged_entries.iter().find(|damaged| damaged.start < end && end <= damaged.end);
+        let last = damaged_end.map_or(end, |damaged| damaged.start).checked_sub(1);
+        let in_log = last.filter(|last| self.can_read(*last)).and_then(|last| self.log_id_at(last));
+        let replacing = self.replacing_snapshot().and(self.sound_snapshot());
+        let last = replacing.or(in_log.max(self.sound_snapshot()));
+        last.max(self.purged.filter(|_| self.has_own_snapshot))
+    }
+
+    /// The log id at `index`, if the log has it, or the snapshot or the purged entries end there.
+    pub(super) fn log_id_at(&self, index: u64) -> Option<Id> {
+        [self.snapshot, self.purged]
+            .into_iter()
+            .flatten()
+            .find(|id| id.index == index)
+            .or_else(|| self.in_log(index))
+    }
+
+    pub(super) fn holds(&self, id: Id) -> bool {
+        self.log_id_at(id.index) == Some(id)
+    }
+
+    fn can_read(&self, index: u64) -> bool {
+        let before = self.damaged_entries.partition_point(|damaged| damaged.end <= index);
+        (self.purged.next_index()..self.last_log_id.next_index()).contains(&index)
+            && !self.damaged_entries.get(before).is_some_and(|damaged| damaged.contains(&index))
+    }
+
+    fn sound_snapshot(&self) -> Option<Id> {
+        self.snapshot.filter(|_| !self.snapshot_is_damaged)
+    }
+}

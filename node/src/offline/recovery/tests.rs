@@ -1,0 +1,257 @@
+//! Plans and comparisons, for directories that are only described.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use openraft_engine::LogId;
+
+use super::comparison::Comparison;
+use super::plan::{Fate, Kept, Plan, SnapshotStep};
+use crate::{Examination, GroupExamination, LogFault, MemberStatus};
+
+fn id(term: u64, index: u64) -> LogId<u64> {
+    LogId::new(term, 1, index)
+}
+
+/// A voter's replica with the entries 0 to `last`, all of term 1.
+fn log(group: u64, last: u64) -> GroupExamination {
+    GroupExamination {
+        group,
+        last_log_id: Some(id(1, last)),
+        leader_starts: vec![id(1, 0)],
+        members: vec![MemberStatus { id: 1, voter: true, ..MemberStatus::default() }],
+        ..GroupExamination::default()
+    }
+}
+
+impl GroupExamination {
+    fn damaged(mut self, entries: Range<u64>) -> Self {
+        self.damaged_entries.push(entries);
+        self.damage.push("entries".to_owned());
+        self
+    }
+
+    fn with_snapshot(self, upto: u64) -> Self {
+        Self { snapshot: Some(id(1, upto)), ..self }
+    }
+
+    fn with_damaged_snapshot(mut self, upto: u64) -> Self {
+        self.damage.push("snapshot".to_owned());
+        Self { snapshot_is_damaged: true, ..self.with_snapshot(upto) }
+    }
+
+    fn purged(mut self, upto: u64) -> Self {
+        self.leader_starts[0].index = upto + 1;
+        Self { purged: Some(id(1, upto)), ..self }
+    }
+
+    /// The entries from `since` on are of term 2.
+    fn next_term(mut self, since: u64) -> Self {
+        self.leader_starts.push(id(2, since));
+        Self { last_log_id: self.last_log_id.map(|last| id(2, last.index)), ..self }
+    }
+
+    fn named(self, group_id: &str) -> Self {
+        Self { group_id: Some(group_id.to_owned()), ..self }
+    }
+}
+
+fn dir(name: &str, groups: impl Into<Vec<GroupExamination>>) -> Examination {
+    Examination {
+        dir: name.into(),
+        id: 1,
+        cluster: "shop".to_owned(),
+        store_id: name.to_owned(),
+        cluster_id: Some("one".to_owned()),
+        groups: groups.into(),
+        damage: Vec::new(),
+    }
+}
+
+fn fate(own: GroupExamination, source: Option<GroupExamination>) -> Fate {
+    Plan::of(&dir("a", [own]), &[&dir("b", Vec::from_iter(source))]).groups.remove(&0).unwrap()
+}
+
+/// A state up to `last` from a log up to 20, with nothing else done.
+fn upto(last: u64) -> Kept {
+    Kept {
+        snapshot: SnapshotStep::Keep,
+        purge: None,
+        fills: Vec::new(),
+        last: id(1, last),
+        cut: last + 1..21,
+    }
+}
+
+fn compare(a: impl Into<Vec<GroupExamination>>, b: impl Into<Vec<GroupExamination>>) -> Comparison {
+    Comparison::of_examined(&[&dir("a", a), &dir("b", b)])
+}
+
+#[test]
+fn a_log_is_cut_at_the_first_damaged_entry_that_nobody_has() {
+    let own = || log(0, 20).damaged(5..8).damaged(12..13);
+    assert_eq!(fate(log(0, 20), None), Fate::Kept(upto(20)));
+    assert_eq!(fate(own(), None), Fate::Kept(upto(4)));
+    assert_eq!(fate(own(), Some(log(0, 10))), Fate::Kept(Kept { fills: vec![(5..8, 0)], ..upto(11) }));
+    let partly = Kept { fills: vec![(5..6, 0)], ..upto(5) };
+    assert_eq!(fate(own(), Some(log(0, 20).damaged(6..7))), Fate::Kept(partly));
+}
+
+#[test]
+fn damage_is_not_filled_from_another_term_group_or_cluster() {
+    let own = || log(0, 20).damaged(5..6);
+    assert_eq!(fate(own(), Some(log(0, 20).next_term(5))), Fate::Kept(upto(4)));
+    assert_eq!(fate(own(), Some(log(0, 20).named("twin"))), Fate::Kept(upto(4)));
+    let foreign = Examination { cluster_id: Some("two".to_owned()), ..dir("b", [log(0, 20)]) };
+    assert_eq!(Plan::of(&dir("a", [own()]), &[&foreign]).groups[&0], Fate::Kept(upto(4)));
+}
+
+#[test]
+fn a_snapshot_replaces_the_damaged_entries_that_it_covers() {
+    let purge = Some(id(1, 10));
+    assert_eq!(
+        fate(log(0, 20).damaged(5..6).with_snapshot(10), None),
+        Fate::Kept(Kept { purge, ..upto(20) })
+    );
+    let taken = Kept { purge, snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
+    assert_eq!(
+        fate(log(0, 20).damaged(5..6), Some(log(0, 12).with_snapshot(10).purged(10))),
+        Fate::Kept(taken)
+    );
+}
+
+#[test]
+fn a_damaged_snapshot_gives_way_to_the_whole_log_or_to_a_snapshot_that_the_log_continues() {
+    let own = || log(0, 20).with_damaged_snapshot(10);
+    assert_eq!(fate(own(), None), Fate::Kept(Kept { snapshot: SnapshotStep::Remove, ..upto(20) }));
+    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
+    assert_eq!(fate(own().purged(8), Some(log(0, 20).with_snapshot(8))), Fate::Kept(taken));
+    for source in [None, Some(log(0, 20).with_snapshot(7)), Some(own())] {
+        assert!(matches!(fate(own().purged(8), source), Fate::GivenUp(_)));
+    }
+}
+
+#[test]
+fn a_missing_snapshot_is_an_obstacle_unless_the_state_machine_keeps_its_own() {
+    let mut own = log(0, 20).purged(8);
+    assert!(Plan::of(&dir("a", [own.clone()]), &[]).obstacle().is_some());
+    own.assume_own_snapshot();
+    assert_eq!(fate(own, None), Fate::Kept(upto(20)));
+}
+
+#[test]
+fn the_directory_that_holds_most_of_every_group_is_recommended() {
+    let found = compare([log(0, 9), log(7, 5)], [log(0, 9), log(7, 1005)]);
+    assert_eq!(found.best, Some(1));
+    assert_eq!(found.choices[0].losses, ["group 7: the entries 6 to 1005 of b"]);
+    let most: Vec<_> = found.groups.iter().map(|group| (group.group, group.holds_most.len())).collect();
+    assert_eq!(most, [(0, 2), (7, 1)]);
+}
+
+#[test]
+fn nothing_is_recommended_if_each_directory_loses_something() {
+    let contradicted = GroupExamination { fault: Some(LogFault::Contradicted), ..log(7, 9) };
+    let committed = GroupExamination { committed: Some(id(1, 8)), ..log(7, 9) };
+    for (a, b, said) in [
+        (vec![log(7, 9), log(8, 5)], vec![log(7, 5), log(8, 9)], "group 8: the entries 6 to 9 of b"),
+        (vec![log(7, 9)], vec![log(8, 9)], "has no replica"),
+        (vec![log(7, 90).named("x")], vec![log(7, 9).named("y")], "another group with the same number"),
+        (vec![log(7, 90)], vec![log(7, 9).named("y")], "has lost the id"),
+        (vec![log(7, 20).next_term(6)], vec![committed], "contradict"),
+        (vec![log(7, 20).next_term(6)], vec![contradicted], "contradict"),
+        (
+            vec![log(7, 15)],
+            vec![log(7, 20).with_damaged_snapshot(10).purged(10)],
+            "the entries 16 to 20 of b",
+        ),
+    ] {
+        let found = compare([vec![log(0, 3)], a].concat(), [vec![log(0, 3)], b].concat());
+        assert_eq!(found.best, None, "{found:?}");
+        assert!(found.choices[0].losses.concat().contains(said), "{found:?}");
+    }
+}
+
+#[test]
+fn entries_that_a_later_leader_replaced_are_named_and_no_loss() {
+    let found = compare([log(0, 20)], [log(0, 8).next_term(6)]);
+    assert_eq!(found.best, Some(1));
+    assert!(found.choices[1].cautions[0].contains("replaced the last entries of a"), "{found:?}");
+}
+
+#[test]
+fn a_sound_directory_is_preferred_unless_the_damaged_one_has_more() {
+    assert_eq!(compare([log(0, 20).damaged(5..6)], [log(0, 20)]).best, Some(1));
+    assert_eq!(compare([log(0, 21).damaged(21..22)], [log(0, 20)]).best, Some(1));
+    let found = compare([log(0, 23).damaged(5..6)], [log(0, 20)]);
+    assert_eq!((found.best, &found.choices[0].fill_from), (Some(0), &vec![PathBuf::from("b")]));
+}
+
+#[test]
+fn directories_of_different_clusters_are_not_compared() {
+    let other = Examination { cluster_id: Some("two".to_owned()), ..dir("b", [log(0, 90)]) };
+    let found = Comparison::of_examined(&[&dir("a", [log(0, 9)]), &other]);
+    assert_eq!(
+        (found.best, found.incomparable.as_deref()),
+        (None, Some("a and b belong to different clusters"))
+    );
+}
+
+#[test]
+fn a_directory_that_has_lost_the_id_of_its_cluster_is_compared_with_its_members_only() {
+    let lost = |name, last| Examination {
+        cluster_id: None,
+        damage: vec!["the database is lost".to_owned()],
+        ..dir(name, [log(0, last)])
+    };
+    let mut member = dir("b", [log(0, 9)]);
+    member.groups[0].members[0].store_id = Some("a".to_owned());
+    assert_eq!(Comparison::of_examined(&[&lost("a", 20), &member]).best, Some(0));
+    assert_eq!(Comparison::of_examined(&[&member, &lost("a", 5)]).best, Some(0));
+    for stranger in [dir("c", [log(0, 9)]), lost("c", 9)] {
+        let found = Comparison::of_examined(&[&lost("a", 20), &stranger]);
+        assert!(found.incomparable.unwrap().contains("may belong to different clusters"));
+    }
+}
+
+#[test]
+fn groups_in_which_the_node_was_still_catching_up_are_named() {
+    let learner = GroupExamination { members: Vec::new(), ..log(7, 2) };
+    let admitted = GroupExamination { group: 8, ..GroupExamination::default() };
+    let found = Comparison::of_examined(&[&dir("a", [log(0, 9), learner, admitted])]);
+    assert!(found.choices[0].cautions[0].starts_with("group 7: this node was no voter"), "{found:?}");
+    assert!(found.choices[0].changes[0].starts_with("group 8: it is left out"), "{found:?}");
+}
+
+#[test]
+fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_later() {
+    let replaced = || log(0, 20).next_term(10).with_snapshot(15);
+    assert_eq!(fate(replaced(), None), Fate::Kept(Kept { cut: 16..16, ..upto(15) }));
+    assert_eq!(compare([replaced()], [log(0, 17)]).best, Some(1));
+}
+
+#[test]
+fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
+    let replaced = || log(0, 20).next_term(10).with_damaged_snapshot(15);
+    let cut = |last| Fate::Kept(Kept { snapshot: SnapshotStep::Remove, cut: last + 1..16, ..upto(last) });
+    assert_eq!(fate(replaced(), None), cut(9), "the entries of term 2 were never committed");
+    let of_another_leader =
+        GroupExamination { snapshot: Some(id(3, 15)), committed: Some(id(1, 4)), ..replaced() };
+    assert_eq!(fate(of_another_leader, None), cut(4));
+    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
+    assert_eq!(fate(replaced(), Some(log(0, 15).with_snapshot(15))), Fate::Kept(taken));
+}
+
+#[test]
+fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
+    let on = |store: &str, mut group: GroupExamination| {
+        group.members[0].store_id = Some(store.to_owned());
+        group
+    };
+    let own = || [log(0, 3), on("first", log(7, 20).damaged(5..6))];
+    let filled = |store| {
+        let plan = Plan::of(&dir("a", own()), &[&dir("b", [log(0, 3), on(store, log(7, 10))])]);
+        plan.last_kept(7)
+    };
+    assert_eq!((filled("first"), filled("twin")), (Some(id(1, 20)), Some(id(1, 4))));
+    assert_eq!(compare([log(0, 3), on("first", log(7, 20))], [log(0, 3), on("twin", log(7, 10))]).best, None);
+}

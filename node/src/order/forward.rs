@@ -1,0 +1,225 @@
+//! A node's requests to other nodes: questions, and orders for the leader. It finds out from the answer to an order, or from the
+//! error, whether the leader certainly did not carry it out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::{Method, StatusCode};
+use openraft_adapters::Env;
+use openraft_client::Token;
+use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
+use openraft_client::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request};
+use openraft_client::shared::values;
+use openraft_engine::{ClusterId, ClusterVersion};
+use openraft_network_http::KNOWN_VERSION_HEADER;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use super::carry_out::Outcome;
+use super::whois::{self, Found};
+use crate::dials::DIALS_PATH;
+use crate::http::bodies::FREE_BYTES;
+
+/// The path at which a node receives orders from its peers.
+pub(crate) const ORDER_PATH: &str = "/node/v1/order";
+
+/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0 ignores it, and
+/// refuses the order because the group's id is not that of its cluster.
+pub(crate) const GROUP_QUERY: &str = "group=";
+
+/// How much longer than the order's own time limit this node waits. The leader answers at that limit at the latest, and
+/// its answer needs some time to arrive.
+const MARGIN: Duration = Duration::from_millis(500);
+
+/// The largest encoded size of an [`Address`], in bytes.
+pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
+
+/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by another node,
+/// or by a node of another cluster. That node must not carry out the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Address {
+    /// The node.
+    pub(crate) to: u64,
+    /// The cluster of this node, or the id of the group.
+    pub(crate) cluster_id: ClusterId,
+    /// How long the order may take, in milliseconds.
+    pub(crate) within_ms: u64,
+}
+
+impl Address {
+    /// Decodes the receiver of the order in `body`. Also returns the order, which is still encoded.
+    ///
+    /// # Errors
+    /// The error of the decoder, as a text.
+    pub(crate) fn split(body: &[u8]) -> Result<(Self, &[u8]), String> {
+        postcard::take_from_bytes(body).map_err(|error| error.to_string())
+    }
+}
+
+/// Sends orders and questions to other nodes.
+#[derive(Clone)]
+pub(crate) struct Forwarder {
+    /// All orders to a node share one connection, which stays open for later ones.
+    orders: Exchange,
+    /// Each question has a connection of its own, because another process may listen at the address by now.
+    questions: Exchange,
+    /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused one does not delay
+    /// the shutdown of the other node.
+    regular: Exchange,
+    /// The memory for large orders that wait for the leader's answer, in bytes: all of it, and what is free.
+    room: (u32, Arc<Semaphore>),
+}
+
+impl Forwarder {
+    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>) -> Self {
+        let connect: Arc<dyn Connect> = Arc::new(connect);
+        let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
+        Self {
+            orders: exchange(Connections::Shared),
+            questions: exchange(Connections::Fresh),
+            regular: exchange(Connections::Reused),
+            room: (0, Arc::new(Semaphore::new(0))),
+        }
+    }
+
+    /// Lets large orders that are under way take this many bytes together. One that is alone may be larger.
+    pub(crate) fn with_room(self, bytes: u64) -> Self {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        Self { room: (bytes, Arc::new(Semaphore::new(bytes as usize))), ..self }
+    }
+
+    /// Asks who listens at `address`.
+    pub(crate) async fn whois(&self, address: &str) -> Found {
+        self.ask(address, STATUS_PATH).await
+    }
+
+    /// Asks the node at `address` for the JSON at `path`.
+    pub(crate) async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Found<T> {
+        let request = of_a_peer(Method::GET, path);
+        self.questions.ask_once_connected(address, request, whois::WITHIN).await.into()
+    }
+
+    /// Asks the node at `address` whom it could dial. `within` begins when there is a connection.
+    pub(crate) async fn ask_for_dials(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
+        self.regular.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+    }
+
+    /// The same on a new connection, to find out whether one can be made.
+    pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
+        self.questions.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+    }
+
+    /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.
+    pub(crate) async fn tell<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+        message: &(impl Serialize + Sync),
+        within: Duration,
+    ) -> Found<T> {
+        let request = of_a_peer(Method::POST, path).body(serde_json::to_vec(message).unwrap_or_default());
+        self.questions.ask_once_connected(address, request, within).await.into()
+    }
+
+    /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for another group than the
+    /// node's own.
+    pub(crate) async fn send(
+        &self,
+        target: &str,
+        group: Option<u64>,
+        address: Address,
+        order: &[u8],
+    ) -> Outcome {
+        let (room, free) = &self.room;
+        let bytes = if order.len() > FREE_BYTES { u32::try_from(order.len()).unwrap_or(u32::MAX) } else { 0 };
+        let Ok(_held) = free.try_acquire_many(bytes.min(*room)) else {
+            return Outcome::Overloaded(format!(
+                "other writes that wait for the leader {target} take the {room} bytes that are for all of them: try again \
+                 after a pause, or raise memory_budget_bytes"
+            ));
+        };
+        let mut body = postcard::to_stdvec(&address).unwrap_or_default();
+        body.extend_from_slice(order);
+        let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
+        let request = of_a_peer(Method::POST, format!("{ORDER_PATH}{query}")).body(body);
+        match self.orders.ask(target, request, Duration::from_millis(address.within_ms) + MARGIN).await {
+            Ok(answer) if answer.status.is_success() => {
+                values::decode(&answer.body).unwrap_or_else(|error| {
+                    Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))
+                })
+            }
+            Ok(answer) => not_carried_out(target, &answer),
+            Err(error) => Outcome::failed(error.effect(), format!("the leader {target} {error}")),
+        }
+    }
+}
+
+/// A request whose connection may take one of the places that a node keeps for its peers.
+fn of_a_peer(method: Method, path: impl Into<String>) -> Request {
+    Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
+}
+
+/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too large or incomplete with
+/// a bare status. That cannot be told from a proxy's answer, so its outcome is unknown too.
+fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
+    let (effect, reason) = match ErrorBody::of(&answer.body) {
+        _ if answer.requires_tls() => (
+            Effect::NotTaken,
+            format!("the leader {target} accepts only TLS connections, and this node connects in plain text"),
+        ),
+        // The next leader may give this node its role, or have its token.
+        Some(ErrorBody { code: Code::Unauthorized, message, .. })
+            if answer.status == StatusCode::FORBIDDEN =>
+        {
+            (Effect::NotTaken, format!("the leader {target} refuses the requests of this node: {message}"))
+        }
+        Some(ErrorBody { code: Code::Unauthorized, .. }) => (
+            Effect::NotTaken,
+            format!("the leader {target} refuses the requests of this node: both need the same token"),
+        ),
+        Some(error) => (error.code.effect(), format!("the leader {target} answers: {}", error.message)),
+        None => (
+            Effect::Unknown,
+            format!(
+                "{target}, the address of the leader, answered {} to a forwarded request, which is not a node's answer: is \
+                 there a proxy, or another program?",
+                answer.status
+            ),
+        ),
+    };
+    Outcome::failed(effect, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, poll};
+    use openraft_network_http::Dialer;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn large_orders_that_wait_for_a_silent_leader_take_no_more_than_their_room() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = silent.local_addr().unwrap().to_string();
+        let dialer = Dialer::new(None, Duration::from_secs(60));
+        let forwarder = Forwarder::new(Env::tokio(), dialer, None).with_room(100_000);
+        let (address, order) =
+            (Address { to: 1, cluster_id: ClusterId(1), within_ms: 60_000 }, vec![0; 200_000]);
+        let send = |bytes: usize| forwarder.send(&target, None, address, &order[..bytes]).boxed();
+
+        let mut first = send(60_000);
+        assert!(poll!(&mut first).is_pending());
+        assert!(matches!(send(60_000).now_or_never(), Some(Outcome::Overloaded(_))));
+        drop(first);
+        let mut alone = send(200_000);
+        assert!(poll!(&mut alone).is_pending());
+        assert!(send(FREE_BYTES).now_or_never().is_none(), "a small one is sent anyway");
+    }
+
+    #[test]
+    fn an_address_never_takes_more_than_the_room_it_is_given() {
+        let largest = Address { to: u64::MAX, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
+        assert!(postcard::to_stdvec(&largest).unwrap().len() <= MAX_ADDRESS_BYTES);
+    }
+}

@@ -1,0 +1,6 @@
+//! Code that is there for tests, and to make their builds faster.
+
+pub mod compiled_once;
+pub mod fuzzing;
+#[cfg(test)]
+mod golden;

@@ -1,0 +1,3 @@
+//! Whether the nodes of a cluster demand the token from each other.
+
+pub(crate) mod requirement;
