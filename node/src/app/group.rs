@@ -9,7 +9,7 @@ use openraft_core::{Fatal, Raft};
 use super::shared::SharedApp;
 use super::types::NodeTypes;
 use crate::error::ReadyError;
-use crate::observe::status::NodeStatus;
+use crate::observe::report::NodeStatus;
 use crate::raft_node::RaftNode;
 
 /// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being removed.

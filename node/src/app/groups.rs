@@ -6,18 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use litemap::LiteMap;
 use openraft_client::{App, Protocol};
 use openraft_engine::BasicNode;
-use openraft_multi::{GroupError, GroupReplica, GroupStatus, MultiRaft, Standing, StateMachines};
-use serde::{Deserialize, Serialize};
+use openraft_multi::{GroupError, MultiRaft, StateMachines};
 
 use super::group::Group;
 use super::machine::AppMachine;
 use super::shared::{SharedApp, WeakShared};
 use super::types::NodeTypes;
 use crate::builder::check;
-use crate::host::replica::Replica;
-use crate::members::misfit;
-use crate::observe::status::role_of;
-use crate::parts::NodeTypeConfig;
+use crate::observe::group_info::GroupInfo;
 use crate::raft_node::RaftNode;
 
 /// Why a node without a directory cannot keep the data of a replica that it drops.
@@ -191,85 +187,5 @@ impl<A: Protocol> Groups<A> {
     /// A number that changes when the groups of this node, their leaders or their members do: see [`MultiRaft::revision`].
     pub fn revision(&self) -> u64 {
         self.node.groups().map_or(0, |groups| groups.revision())
-    }
-}
-
-/// The status of a node's replica of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupInfo {
-    /// The number of the group.
-    pub group: u64,
-    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or has stopped by itself, and `destroyed` if the group has ended.
-    pub role: String,
-    /// The term of the replica's current vote.
-    pub term: u64,
-    /// The node that leads, as far as this replica knows.
-    pub leader: Option<u64>,
-    /// The nodes with a vote.
-    pub voters: Vec<u64>,
-    /// The nodes without a vote.
-    pub learners: Vec<u64>,
-    /// The last entry that this replica has applied.
-    pub applied_index: Option<u64>,
-    /// What the replica waits for, or why it does not run.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub waiting_for: String,
-}
-
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it needs a store for groups
-    /// and the network over HTTP/2.
-    pub fn groups(&self) -> Option<MultiRaft<C>> {
-        self.host().groups()
-    }
-
-    /// The status of each of this node's groups.
-    pub fn group_list(&self) -> Vec<GroupInfo> {
-        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
-        groups.into_iter().map(|(group, status)| info(group, status)).collect()
-    }
-
-    /// This node's replica of `group`. It does not keep the node running.
-    pub(crate) fn of_group(&self, group: u64) -> Option<Self> {
-        Some(Self { replica: Arc::new(Replica::of_group(&self.replica.host, group)?) })
-    }
-}
-
-pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
-    let of_role = |role: &str, waiting_for: String| GroupInfo {
-        group,
-        role: role.to_owned(),
-        waiting_for,
-        ..GroupInfo::default()
-    };
-    let replica = match status {
-        GroupStatus::Running(replica) => replica,
-        GroupStatus::Failed { reason } => return of_role("failed", reason),
-        _ => return of_role("destroyed", String::new()),
-    };
-    let failure = replica.failure();
-    let GroupReplica { raft, standing, waiting, .. } = replica;
-    let standing = standing.borrow().clone();
-    match standing {
-        _ if failure.is_some() => {}
-        Standing::Arriving => return of_role("joining", waiting.borrow().clone()),
-        Standing::Excluded(reason) => return of_role("excluded", reason),
-        Standing::Member => {}
-    }
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow();
-    let membership = &metrics.membership.membership;
-    let voters = membership.voter_ids();
-    let (role, waiting_for) = match failure {
-        Some(cause) => ("failed", cause.to_string()),
-        None => (role_of(&metrics), misfit::advice(&metrics, Some(group)).unwrap_or_default()),
-    };
-    GroupInfo {
-        term: metrics.vote.term,
-        leader: metrics.current_leader,
-        learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
-        voters: voters.into_iter().collect(),
-        applied_index: metrics.applied.map(|log_id| log_id.index),
-        ..of_role(role, waiting_for)
     }
 }

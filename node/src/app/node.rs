@@ -1,10 +1,6 @@
 //! `Node`: a running node for an application that implements the trait [`App`].
 
-#[cfg(feature = "sled")]
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use openraft_adapters::{ClientSession, IdentityStore, RaftLogStorage, SnapshotStore};
+use openraft_adapters::ClientSession;
 use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
 use openraft_core::{Fatal, Raft};
 
@@ -12,9 +8,8 @@ use super::group::Group;
 use super::groups::{Groups, States};
 use super::shared::SharedApp;
 use super::types::NodeTypes;
-use crate::builder::{NodeBuilder, OfApp};
 use crate::error::ReadyError;
-use crate::observe::status::NodeStatus;
+use crate::observe::report::NodeStatus;
 use crate::raft_node::RaftNode;
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
@@ -40,22 +35,6 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Creates a builder for node `id`, which keeps all its data in `directory`.
-    #[cfg(feature = "sled")]
-    pub fn builder(id: u64, directory: impl Into<PathBuf>) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-        NodeBuilder::in_directory(id, directory.into())
-    }
-
-    /// Returns a builder for a node that uses the given stores instead of a directory. `identity` has the id of the
-    /// node and the name of its cluster. No other node may use any of these stores.
-    pub fn builder_on(
-        identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
-        log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
-        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
-    ) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-        NodeBuilder::on_store(identity, log, snapshots)
-    }
-
     /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires. Every
     /// node can do this.
     ///

@@ -3,7 +3,6 @@
 //! The node first writes a [`Note`] into its directory. If it still has its old store, it then stops, and the next start moves that
 //! store aside. As long as the note is there, the node joins the members in it, and forms no cluster whatever list it was given.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,37 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::IdentityStore;
-use openraft_client::shared::values;
 use openraft_core::join::Joining;
-use openraft_engine::{BasicNode, ClusterId, StoreId};
+use openraft_engine::{BasicNode, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::task::Waiting;
-use crate::members::replacement::ReplacedNode;
-use crate::order::carry_out::Order;
-use crate::order::forward::Address;
+use super::waiting::Waiting;
 use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
-
-/// Where a node takes a [`RejoinOrder`].
-pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";
 
 /// The file of the note, and its name until it is complete. The store leaves both alone.
 const NOTE_FILE: &str = "rejoin";
 const NEW_NOTE_FILE: &str = "rejoin.new";
-
-/// Tells a node that it was removed, and is to join again.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RejoinOrder {
-    /// The store on which the node runs.
-    pub(crate) store_id: StoreId,
-    pub(crate) cluster_id: ClusterId,
-    /// The member that sends this.
-    pub(crate) sender: u64,
-    /// The addresses of the other members.
-    pub(crate) members: BTreeMap<u64, String>,
-}
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +85,7 @@ pub(crate) struct Rejoining {
     /// What the node waits for since it follows that note.
     pub(crate) waiting: watch::Sender<Option<Waiting>>,
     /// Whether the node has stopped so that its next start moves its store aside.
-    stopped: AtomicBool,
+    pub(crate) stopped: AtomicBool,
 }
 
 impl Rejoining {
@@ -157,83 +136,6 @@ impl Rejoining {
             work(this.dir.as_deref().ok_or_else(|| io::Error::other("its program has stores of its own"))?)
         });
         done.await?
-    }
-}
-
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it is.
-    pub(crate) async fn take_rejoin_order(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
-        let node = self.clone();
-        let taken = self.detached("rejoining", async move { node.rejoin(order).await });
-        taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
-    }
-
-    async fn rejoin(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
-        let (rejoining, own) = (&self.host().rejoining, self.holdings());
-        if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
-            return Err("it runs on another store, or in another cluster, than the order names".to_owned());
-        }
-        if rejoining.has_stopped_the_node() {
-            return Ok(ReplacedNode::Restarts);
-        }
-        if let Some(reason) = own.why_to_keep() {
-            return Err(reason);
-        }
-        let is_sound = own.is_whole();
-        match self.is_removed(&order).await? {
-            true => {}
-            // It has joined by itself meanwhile.
-            false if is_sound => return Ok(ReplacedNode::TakesPart),
-            false => return Err("the leader still has it as a member".to_owned()),
-        }
-        let is_new = is_sound && !self.raft().is_initialized();
-        let note = Note {
-            old_store: (!is_new).then_some(own.store_id),
-            members: order.members.into_values().collect(),
-            promote: self.is_meant_to_vote(),
-        };
-        rejoining.remember(note.clone()).await?;
-        if is_new {
-            rejoining.told.send_replace(Some(note));
-            return Ok(ReplacedNode::Joins);
-        }
-        tracing::warn!(
-            id = own.id,
-            "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
-        );
-        // The groups stop first: the program may start the node again as soon as the core has ended.
-        if let Some(groups) = self.groups() {
-            groups.shutdown().await;
-        }
-        rejoining.stopped.store(true, Ordering::Release);
-        // It may have ended already.
-        let _ = self.raft().shutdown().await;
-        Ok(ReplacedNode::Restarts)
-    }
-
-    /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may know no leader, and the
-    /// leader may run an earlier release, so the sender of the order gets that confirmation.
-    async fn is_removed(&self, order: &RejoinOrder) -> Result<bool, String> {
-        let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
-        let question = postcard::to_stdvec(&Order::<C::D>::IsRemoved(self.replica())).unwrap_or_default();
-        let address = Address {
-            to: order.sender,
-            cluster_id: order.cluster_id,
-            within_ms: self.config().read_timeout_ms,
-        };
-        let answer = self.host().forwarder.send(target, None, address, &question).await.into_result();
-        values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
-    }
-
-    /// What it was in its cluster, if it still knows; otherwise what it was started as.
-    fn is_meant_to_vote(&self) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        let membership = &metrics.membership.membership;
-        let member = membership.nodes().get(&metrics.id);
-        member.map_or(self.host().rejoining.promote, |member| {
-            member.promote || membership.is_voter(&metrics.id)
-        })
     }
 }
 

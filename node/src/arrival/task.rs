@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::{Env, Identity, IdentityStore};
-use openraft_core::formation::{self, Formation, FormationStatus, PeerFormation};
+use openraft_core::formation::{self, Formation};
 use openraft_core::join::{JoinError, Joining};
 use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::rejoining::{Note, Rejoining};
 use super::versions::Versions;
 use super::versions::forming::AskVersions;
+use super::waiting::Waiting;
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
 use crate::parts::{NodeNetwork, NodeTypeConfig};
@@ -56,59 +57,6 @@ pub(crate) struct Surroundings<C: NodeTypeConfig> {
     pub(crate) over_http: bool,
     /// The network that sends this node's token to its peers, if there is one.
     pub(crate) token_network: Option<HttpNetwork<C>>,
-}
-
-/// What a node that arrives waits for, in words for an operator.
-#[derive(Clone)]
-pub(crate) enum Waiting {
-    /// It waits for the other listed nodes.
-    Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
-    /// It waits for a member to answer.
-    Joining(watch::Receiver<String>),
-}
-
-impl Waiting {
-    /// One sentence for each thing that is missing; each continues "the node waits".
-    pub(crate) fn sentences(&self) -> Vec<String> {
-        match self {
-            Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
-            Self::Forming(status, list) => {
-                let status = status.borrow();
-                let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
-                let peers = status.peers.iter().filter(|_| !status.formed);
-                let missing = peers.filter_map(|(id, peer)| match peer {
-                    // The network's error already names the node and its address.
-                    PeerFormation::Waiting { reason } if reason.contains(address(id)) => {
-                        Some(format!("for node {id}: {reason}"))
-                    }
-                    PeerFormation::Waiting { reason } => {
-                        Some(format!("for node {id} at {}: {reason}", address(id)))
-                    }
-                    PeerFormation::Recorded => None,
-                });
-                missing.collect()
-            }
-        }
-    }
-
-    /// All of them in one sentence, with an explanation.
-    pub(crate) fn sentence(&self) -> String {
-        let sentences = self.sentences();
-        if sentences.is_empty() {
-            return "the node is starting".to_owned();
-        }
-        let (what, remedy) = match self {
-            Self::Forming(..) => (
-                "the cluster is not formed yet: every listed node must run; the node waits",
-                "Start the nodes that do not answer, or correct the list on all nodes",
-            ),
-            Self::Joining(_) => (
-                "the node has not joined its cluster yet: it waits",
-                "One of the members that it is to join must run, and know a leader",
-            ),
-        };
-        format!("{what} {}. {remedy}", sentences.join("; "))
-    }
 }
 
 impl<C: NodeTypeConfig> Surroundings<C> {

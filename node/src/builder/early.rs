@@ -21,8 +21,8 @@ use tower_service::Service;
 
 use crate::http::access::probes::Probe;
 use crate::http::access::{Admitted, Gate};
-use crate::http::served::{json, refusal};
-use crate::observe::status::NodeStatus;
+use crate::http::answers::{json, refusal};
+use crate::observe::report::NodeStatus;
 use crate::parts::NodeTypeConfig;
 
 const STARTING: &str = "it is starting, and waits for a snapshot";

@@ -7,7 +7,7 @@ use openraft_adapters::{IdentityStore, RaftNetworkFactory};
 use openraft_engine::BasicNode;
 use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet};
 
-use super::Settings;
+use super::settings::Settings;
 use crate::parts::{NodeNetwork, NodeTypeConfig};
 use crate::token::requirement::TokenNetwork;
 

@@ -17,13 +17,16 @@ use openraft_network_http::{Dns, HttpNetwork, Listeners, Resolver, Role, ServerP
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
+use super::check;
 use super::early::Early;
 use super::network::Network;
-use super::{GroupParts, OfParts, Settings, check};
+use super::parts::{GroupParts, OfParts};
+use super::settings::Settings;
 use crate::arrival::rejoining::{Note, Rejoining};
-use crate::arrival::task::{Arrival, Surroundings, Waiting};
+use crate::arrival::task::{Arrival, Surroundings};
 use crate::arrival::versions::Versions;
-use crate::dials::Dials;
+use crate::arrival::waiting::Waiting;
+use crate::dials::knowledge::Dials;
 use crate::error::StartError;
 use crate::host::replica::{OwnGroup, Replica, WhichGroup};
 use crate::host::{Host, Open, Phase, ServerTask};
@@ -31,13 +34,15 @@ use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
 use crate::http::bodies;
 use crate::http::bodies::room::Room;
-use crate::http::served::{Served, largest_order};
-use crate::observe::metrics::Counters;
-use crate::observe::status::{DiskCounters, NodeStatus};
+use crate::http::served::Served;
+use crate::observe::counters::Counters;
+use crate::observe::report::{DiskCounters, NodeStatus};
 use crate::order::forward::Forwarder;
+use crate::order::message::largest_order;
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
-use crate::token::requirement::{self, Requirement};
+use crate::token::enforcement;
+use crate::token::requirement::Requirement;
 
 /// Where a node is.
 struct Addresses {
@@ -392,12 +397,12 @@ impl<C: NodeTypeConfig> Starting<C> {
             settings.routes.router(node, has_monitors)
         };
         #[cfg(not(feature = "routes"))]
-        let rest = crate::http::served::Bare::new(node);
+        let rest = crate::http::bare::Bare::new(node);
         network.slot.set(Arc::new(node.raft().clone()));
-        requirement::guard_data(node.raft(), &network.slot);
+        enforcement::guard_data(node.raft(), &network.slot);
         match settings.token {
-            Some(_) => env.spawn("token", requirement::demand_when_required(node, network.slot.clone())),
-            None => env.spawn("token", requirement::stop_when_required(node)),
+            Some(_) => env.spawn("token", enforcement::demand_when_required(node, network.slot.clone())),
+            None => env.spawn("token", enforcement::stop_when_required(node)),
         };
         let open_to = open_to(settings.tls.as_ref(), settings.token.is_some());
         let parts = ServerParts {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 
 use super::knowledge::{Dial, Heard};
-use crate::members::census::is_quorum;
+use crate::members::sets::is_quorum;
 
 /// How long a voter must have failed to dial the leader.
 const FAILING_FOR: Duration = Duration::from_secs(5);

@@ -1,6 +1,7 @@
 //! `Knowledge`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_engine::Timestamp;
@@ -104,6 +105,16 @@ impl Knowledge {
     pub(crate) fn waiting_for(&self) -> Vec<String> {
         let lost = self.lost_leaders().into_values().map(|why| format!("for a connection: {why}"));
         lost.chain(self.stays.iter().map(|why| format!("for connections: {why}"))).collect()
+    }
+}
+
+/// What a node knows of dials. All clones are the same.
+#[derive(Clone, Default)]
+pub(crate) struct Dials(Arc<Mutex<Knowledge>>);
+
+impl Dials {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Knowledge> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,11 +13,11 @@ use openraft_client::exchange::{Answer, NoAnswer};
 use openraft_engine::ClusterId;
 
 use super::judge::{Complaints, Stay, Transfers};
-use super::knowledge::{Dial, Heard};
+use super::knowledge::{Dial, Dials, Heard};
+use super::report::Report;
 use super::ties::{Led, Ties};
-use super::{Dials, Report};
 use crate::host::Phase;
-use crate::members::census::named;
+use crate::members::sets::named;
 use crate::order::forward::Forwarder;
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::{RaftNode, WeakNode};
@@ -35,6 +35,21 @@ const IN_A_ROUND: usize = 512;
 const LAST_DIALS_WITHIN: Duration = Duration::from_millis(500);
 
 impl<C: NodeTypeConfig> RaftNode<C> {
+    /// The nodes to which this node or another voter has failed to connect, and has not connected since. A program that moves
+    /// leaders should give them no group: writes might not reach them, and they would hand it over again.
+    ///
+    /// Only leaders are dialled regularly, so a node that is down may be missing. With a
+    /// [network of its own](crate::NodeBuilder::network), a node dials nobody, and this is empty.
+    pub fn undialled_nodes(&self) -> BTreeSet<u64> {
+        self.host().dials.lock().undialled()
+    }
+
+    pub(crate) fn dial_report(&self) -> Report {
+        let (id, cluster_id) = (self.replica().node_id, self.replica.cluster_id());
+        let known = self.host().dials.lock();
+        Report { id, cluster_id, dials: known.dials(self.host().env.now()), round: known.round }
+    }
+
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
     pub(crate) fn start_dialling(&self) {
         let host = self.host();
@@ -277,7 +292,7 @@ mod tests {
         let no_token = r#"{"code":"unauthorized","message":"it requires its token"}"#;
         for (server, failure) in [
             (node(2, 5), None),
-            (Router::new().fallback(crate::http::admin::unknown_route), None),
+            (Router::new().fallback(crate::http::admin::error::unknown_route), None),
             (other(StatusCode::NOT_FOUND, ""), None),
             (node(3, 5), Some("of node 3")),
             (node(2, 6), Some("not in this cluster")),

@@ -1,5 +1,6 @@
 //! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and its groups.
 
+mod reads;
 pub(crate) mod replica;
 mod shutdown;
 
@@ -14,11 +15,11 @@ use tokio::sync::{oneshot, watch};
 
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
-use crate::dials::Dials;
+use crate::dials::knowledge::Dials;
 use crate::http::access::Gate;
 use crate::http::bodies::room::Room;
-use crate::observe::metrics::Counters;
-use crate::observe::status::DiskCounters;
+use crate::observe::counters::Counters;
+use crate::observe::report::DiskCounters;
 use crate::order::forward::Forwarder;
 use crate::parts::NodeTypeConfig;
 use crate::token::requirement::{Requirement, TokenNetwork};

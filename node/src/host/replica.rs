@@ -9,8 +9,8 @@ use openraft_multi::{GroupReplica, Standing};
 use tokio::sync::watch;
 
 use super::Host;
-use crate::arrival::task::Waiting;
-use crate::observe::status::Details;
+use crate::arrival::waiting::Waiting;
+use crate::observe::report::Details;
 use crate::parts::NodeTypeConfig;
 
 pub(crate) struct Replica<C: NodeTypeConfig> {

@@ -14,7 +14,7 @@ use openraft_client::{App, Consistency, ReadError, WriteError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::admin::{AdminError, AdminErrorCode};
+use super::admin::error::{AdminError, AdminErrorCode};
 use crate::app::shared::SharedApp;
 use crate::app::types::NodeTypes;
 use crate::raft_node::{RaftNode, WeakNode};

@@ -1,12 +1,21 @@
 //! What a node answers on its port, besides the messages of Raft.
+//!
+//! `served` takes every request: `access` decides who may do what, and `deadline` ends its calls before its client gives up.
+//! `routes` puts together `admin`, `clients` and the application's routes, each behind one of the `guards`. `bodies` reads the
+//! bodies of requests.
 
 pub(crate) mod access;
 #[cfg(feature = "routes")]
 pub(crate) mod admin;
+pub(crate) mod answers;
+#[cfg(not(feature = "routes"))]
+pub(crate) mod bare;
 pub(crate) mod bodies;
 #[cfg(feature = "routes")]
 pub(crate) mod clients;
 pub(crate) mod deadline;
+#[cfg(feature = "routes")]
+mod guards;
 #[cfg(feature = "routes")]
 pub(crate) mod routes;
 pub(crate) mod served;

@@ -1,18 +1,14 @@
 //! The routes for clients: the application's own, and those for operators under the node's prefix, `/node/`. Each is behind the
 //! check of the role that it needs.
 
-use std::sync::Arc;
-
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::middleware::from_fn_with_state;
 use axum::routing::any;
 use openraft_client::api;
 use openraft_network_http::Role;
 
-use super::access::{Caller, Denied, Gate};
-use super::admin;
+use super::admin::error::{method_not_allowed, unknown_route};
+use super::guards::{for_clients, needing};
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 
@@ -45,31 +41,8 @@ impl<C: NodeTypeConfig> Routes<C> {
             application = application.merge(needing(role, gate, make(node)));
         }
         let admin = node.admin_routes().nest("/app", made(self.clients).unwrap_or_default());
-        let admin = admin.method_not_allowed_fallback(admin::method_not_allowed);
-        let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(admin::unknown_route));
+        let admin = admin.method_not_allowed_fallback(method_not_allowed);
+        let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(unknown_route));
         application.merge(own)
     }
-}
-
-/// Puts `routes` behind [`Gate::permit`].
-pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
-    routes.layer(from_fn_with_state((gate.clone(), role), for_role))
-}
-
-async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Request, next: Next) -> Response {
-    pass(&gate, gate.permit(&request, role), request, next).await
-}
-
-/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no role.
-async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
-    let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);
-    let verdict = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
-    pass(&gate, verdict, request, next).await
-}
-
-async fn pass(gate: &Gate, verdict: Result<(), Denied>, request: Request, next: Next) -> Response {
-    let Err(denied) = verdict else { return next.run(request).await };
-    gate.read_rest(request.into_body()).await;
-    denied.answer().into_response()
 }

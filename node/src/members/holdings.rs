@@ -8,7 +8,7 @@ use openraft_multi::GroupStatus;
 use serde::{Deserialize, Serialize};
 
 use super::misfit::Unfit;
-use crate::app::groups::{self, GroupInfo};
+use crate::observe::group_info::{self, GroupInfo};
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
 use crate::parts::NodeTypeConfig;
@@ -63,7 +63,7 @@ impl HeldReplica {
             held.voter_sets = membership.voters().to_vec();
             held.unfit = Unfit::of(&metrics);
         }
-        Self { info: groups::info(group, status), ..held }
+        Self { info: group_info::info(group, status), ..held }
     }
 
     /// Whether it runs as a member of its group.
@@ -171,7 +171,9 @@ mod tests {
         }
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(axum::serve(listener, node.fallback(crate::http::admin::unknown_route)).into_future());
+        tokio::spawn(
+            axum::serve(listener, node.fallback(crate::http::admin::error::unknown_route)).into_future(),
+        );
         Holdings::at(&Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None), &address).await
     }
 

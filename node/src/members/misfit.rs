@@ -1,8 +1,11 @@
 //! What an operator is told about a replica that takes no part in its group.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use openraft_core::{Misfit, RaftMetrics};
 use serde::{Deserialize, Serialize};
 
+use super::sets::named;
 use crate::parts::NodeTypeConfig;
 
 /// A [`Misfit`], as nodes tell it to each other.
@@ -78,6 +81,18 @@ pub(crate) fn of_a_twin<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<S
 
 pub(crate) fn votes_alone<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
     metrics.membership.membership.voter_ids().into_iter().eq([metrics.id])
+}
+
+/// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault, and whether the node is
+/// its only voter.
+pub(crate) fn advice_for_groups(id: u64, misfits: impl Iterator<Item = (u64, Unfit, bool)>) -> Vec<String> {
+    let mut alike: BTreeMap<(Unfit, bool), BTreeSet<u64>> = BTreeMap::new();
+    for (group, unfit, alone) in misfits {
+        alike.entry((unfit, alone)).or_default().insert(group);
+    }
+    let advice =
+        alike.into_iter().map(|((unfit, alone), groups)| unfit.advice(id, &named("group", &groups), alone));
+    advice.collect()
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use openraft_core::RaftMetrics;
 use openraft_engine::{BasicNode, MembershipChange, Timestamp};
 use tokio::sync::MutexGuard;
 
-use super::census::{CENSUS_WITHIN, Census, named};
-use crate::order::carry_out::{Changed, Order, removal};
+use super::census::{CENSUS_WITHIN, Census};
+use super::sets::named;
+use crate::order::message::{Changed, Order, removal};
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 

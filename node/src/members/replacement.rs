@@ -1,7 +1,7 @@
 //! Replaces the store of another node: the one way back for a node that was set back, has lost its vote, or has lost its disk.
 //!
 //! 1. The cluster commits the removal of the node.
-//! 2. The node is told to join again (`rejoining`). It stops its replicas before it answers.
+//! 2. The node is told to join again (`rejoin`). It stops its replicas before it answers.
 //! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal deletes its data.
 //!
 //! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
@@ -14,12 +14,12 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::census::{CENSUS_WITHIN, Census, FoundGroup, is_quorum, named};
+use super::census::{CENSUS_WITHIN, Census, FoundGroup};
 use super::holdings::Holdings;
-use crate::arrival::rejoining::{REJOIN_PATH, RejoinOrder};
+use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
+use super::sets::{is_quorum, named};
 use crate::builder::check;
-use crate::order::carry_out::{Changed, Order, Outcome, removal};
-use crate::order::forward::Address;
+use crate::order::message::{Address, Changed, Order, Outcome, removal};
 use crate::order::whois::Found;
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
@@ -37,21 +37,6 @@ pub struct Replacement {
     pub node: ReplacedNode,
     /// The groups that have removed an old replica of the node. The program must let the node join them again.
     pub groups: Vec<u64>,
-}
-
-/// What a node does after [`RaftNode::replace_member`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ReplacedNode {
-    /// It is a sound member, and was left as it is.
-    TakesPart,
-    /// It runs on a new store already, and joins now.
-    Joins,
-    /// It has stopped. At its next start, it moves its files aside and joins.
-    Restarts,
-    /// It is no member now, and was not told: it does not answer, or cannot join by itself. Start it on a new store.
-    Removed,
 }
 
 /// The steps that are left.

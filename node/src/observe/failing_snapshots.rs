@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft_core::{Raft, SnapshotFailure};
 use openraft_multi::GroupStatus;
 
-use crate::members::census::named;
+use crate::members::sets::named;
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 

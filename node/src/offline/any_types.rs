@@ -1,8 +1,10 @@
 //! The types of an application that is not known.
 
 use std::fmt;
+use std::sync::Arc;
 
 use openraft_adapters::declare_raft_types;
+use openraft_storage_sled::SledStore;
 use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -46,6 +48,9 @@ impl<'de> Deserialize<'de> for AnyCommand {
         deserializer.deserialize_tuple(usize::MAX, Rest)
     }
 }
+
+/// The store of a node that does not run.
+pub(crate) type Store = Arc<SledStore<AnyTypes>>;
 
 #[cfg(test)]
 mod tests {

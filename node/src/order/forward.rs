@@ -10,52 +10,20 @@ use openraft_client::Token;
 use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
 use openraft_client::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request};
 use openraft_client::shared::values;
-use openraft_engine::{ClusterId, ClusterVersion};
+use openraft_engine::ClusterVersion;
 use openraft_network_http::KNOWN_VERSION_HEADER;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::carry_out::Outcome;
+use super::message::{Address, GROUP_QUERY, ORDER_PATH, Outcome};
 use super::whois::{self, Found};
-use crate::dials::DIALS_PATH;
+use crate::dials::report::DIALS_PATH;
 use crate::http::bodies::FREE_BYTES;
-
-/// The path at which a node receives orders from its peers.
-pub(crate) const ORDER_PATH: &str = "/node/v1/order";
-
-/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0 ignores it, and
-/// refuses the order because the group's id is not that of its cluster.
-pub(crate) const GROUP_QUERY: &str = "group=";
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the latest, and
 /// its answer needs some time to arrive.
 const MARGIN: Duration = Duration::from_millis(500);
-
-/// The largest encoded size of an [`Address`], in bytes.
-pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
-
-/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by another node,
-/// or by a node of another cluster. That node must not carry out the order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Address {
-    /// The node.
-    pub(crate) to: u64,
-    /// The cluster of this node, or the id of the group.
-    pub(crate) cluster_id: ClusterId,
-    /// How long the order may take, in milliseconds.
-    pub(crate) within_ms: u64,
-}
-
-impl Address {
-    /// Decodes the receiver of the order in `body`. Also returns the order, which is still encoded.
-    ///
-    /// # Errors
-    /// The error of the decoder, as a text.
-    pub(crate) fn split(body: &[u8]) -> Result<(Self, &[u8]), String> {
-        postcard::take_from_bytes(body).map_err(|error| error.to_string())
-    }
-}
 
 /// Sends orders and questions to other nodes.
 #[derive(Clone)]
@@ -194,6 +162,7 @@ fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, poll};
+    use openraft_engine::ClusterId;
     use openraft_network_http::Dialer;
 
     use super::*;
@@ -215,11 +184,5 @@ mod tests {
         let mut alone = send(200_000);
         assert!(poll!(&mut alone).is_pending());
         assert!(send(FREE_BYTES).now_or_never().is_none(), "a small one is sent anyway");
-    }
-
-    #[test]
-    fn an_address_never_takes_more_than_the_room_it_is_given() {
-        let largest = Address { to: u64::MAX, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
-        assert!(postcard::to_stdvec(&largest).unwrap().len() <= MAX_ADDRESS_BYTES);
     }
 }

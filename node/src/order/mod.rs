@@ -1,5 +1,12 @@
 //! Orders: what only a leader carries out, and their way to it.
+//!
+//! A call makes an order (`message`) and hands it to `submit`. If another node leads, `forward` sends it there, and `receive` takes
+//! it. On the leader, `carry_out` calls Raft. `whois` is what comes of the other questions that `forward` asks.
 
 pub(crate) mod carry_out;
 pub(crate) mod forward;
+pub(crate) mod message;
+pub(crate) mod receive;
+pub(crate) mod require_token;
+pub(crate) mod submit;
 pub(crate) mod whois;

@@ -1,33 +1,25 @@
 //! `RaftNode`: a running node with any log store, state machine and network. It sends writes to the leader, confirms
 //! reads, and stops in order.
 
+use std::fmt::Display;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use openraft_adapters::{
-    ClientSession, FormationServer, IdentityStore, JoinServer, RaftLogStorage, RaftStateMachine, ReplicaOf,
-};
-use openraft_client::shared::attempts::Attempts;
-use openraft_client::shared::values;
+use bytes::Bytes;
+use hyper::body::Body;
+use openraft_adapters::{ClientSession, FormationServer, JoinServer, ReplicaOf};
 use openraft_client::{Consistency, ReadError, WriteError};
-use openraft_core::{Config, Fatal, Raft, ReadIndexError, ReadPolicy, WriteReply};
+use openraft_core::{Config, Fatal, Raft, WriteReply};
 use openraft_engine::{BasicNode, ClusterVersion, LogId, MembershipChange};
+use openraft_multi::MultiRaft;
 use openraft_network_http::{SnapshotTransfers, Traffic};
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use crate::builder::{NodeBuilder, OfParts};
 use crate::error::ReadyError;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::http::deadline;
-use crate::members::misfit;
-use crate::order::carry_out::{ORDER_OVERHEAD_BYTES, Order, Outcome, carry_out, removal};
-use crate::order::forward::Address;
+use crate::http::bodies::{self, BodyError};
+use crate::order::message::{Order, removal};
 use crate::parts::NodeTypeConfig;
-
-/// The pause before the next attempt to reach the leader.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to a running node with any log store, state machine, network and clock. In addition to
 /// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to the leader.
@@ -67,16 +59,6 @@ impl<C: NodeTypeConfig> WeakNode<C> {
 }
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Returns a builder for a node with the given log store and state machine. `identity` has the id of the node and
-    /// the name of its cluster. No other node may use any of the three.
-    pub fn builder(
-        identity: Arc<dyn IdentityStore<C>>,
-        log: Arc<dyn RaftLogStorage<C>>,
-        state_machine: impl RaftStateMachine<C>,
-    ) -> NodeBuilder<C, OfParts<C>> {
-        NodeBuilder::of_parts(identity, log, Box::new(state_machine))
-    }
-
     pub(crate) fn downgrade(&self) -> WeakNode<C> {
         WeakNode(Arc::downgrade(&self.replica))
     }
@@ -103,6 +85,17 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// implements `RaftServer`, which a network of your own needs.
     pub fn raft(&self) -> &Raft<C> {
         &self.replica.raft
+    }
+
+    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it needs a store for groups
+    /// and the network over HTTP/2.
+    pub fn groups(&self) -> Option<MultiRaft<C>> {
+        self.host().groups()
+    }
+
+    /// This node's replica of `group`. It does not keep the node running.
+    pub(crate) fn of_group(&self, group: u64) -> Option<Self> {
+        Some(Self { replica: Arc::new(Replica::of_group(&self.replica.host, group)?) })
     }
 
     /// The counters of what this node sends to each of its peers. A node with a [network of its own](crate::NodeBuilder::network)
@@ -139,6 +132,40 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Answers nodes that ask to join the cluster. A network of your own needs it. `None` after the node was shut down.
     pub fn join_server(&self) -> Option<Arc<dyn JoinServer<C>>> {
         self.host().open().as_ref().map(|open| open.join.clone())
+    }
+
+    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes: axum's extractors,
+    /// such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of the memory budget.
+    ///
+    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md` has the rules.
+    ///
+    /// ```no_run
+    /// # use openraft_node::{BodyError, NodeTypeConfig, RaftNode};
+    /// # #[cfg(feature = "routes")]
+    /// async fn upload<C: NodeTypeConfig>(
+    ///     node: RaftNode<C>,
+    ///     body: openraft_node::axum::body::Body,
+    /// ) -> Result<String, BodyError> {
+    ///     let bytes = node.read_body(body, 1 << 20).await?;
+    ///     Ok(format!("{} bytes", bytes.len()))
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`BodyError`].
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read_body<B>(&self, body: B, limit: u64) -> Result<Bytes, BodyError>
+    where
+        B: Body<Data = Bytes, Error: Display> + Unpin,
+    {
+        let host = self.host();
+        let reserve = |bytes| match self.raft().reserve(bytes) {
+            Ok(reservation) => Ok(Box::new(reservation) as Box<dyn Send>),
+            Err(error) => Err(error.to_string()),
+        };
+        bodies::read(body, limit, &host.env, &host.room_for_bodies, &reserve).await
     }
 
     /// Writes a proposal. When this returns, the proposal is durable on a quorum, and the leader has applied it.
@@ -306,99 +333,6 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.order(Order::RaiseVersion(to)).await
     }
 
-    /// Lets the leader carry out an order, and returns its answer.
-    pub(crate) async fn order<T: DeserializeOwned>(&self, order: Order<C::D>) -> Result<T, WriteError> {
-        let encoded = postcard::to_stdvec(&order)
-            .map_err(|error| WriteError::Refused { reason: format!("it does not encode: {error}") })?;
-        self.check(&order, &encoded)?;
-        let limit = deadline::time_for(self.host().config.write_timeout_ms);
-        let decided = self.repeat(order, &encoded, limit).await?;
-        values::decode(&decided)
-            .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<C::R>(&cause) })
-    }
-
-    /// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over. Returns the answer.
-    async fn repeat(
-        &self,
-        order: Order<C::D>,
-        encoded: &[u8],
-        limit: Duration,
-    ) -> Result<Vec<u8>, WriteError> {
-        let repeatable = order.is_repeatable();
-        let mut order = Some(order);
-        let env = &self.host().env;
-        let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
-        let mut left = limit;
-        loop {
-            let error = match self.try_order(&mut order, encoded, left).await.and_then(Outcome::into_result) {
-                Ok(answer) => return Ok(answer),
-                Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
-                    WriteError::OutcomeUnknown { reason: self.with_the_missing(reason) }
-                }
-                Err(error) => error,
-            };
-            attempts.failed(error, repeatable)?;
-            env.sleep(PAUSE.min(end.since(env.now()))).await;
-            left = end.since(env.now());
-            attempts.check_time(left)?;
-        }
-    }
-
-    /// Refuses a write that no leader could accept. It may be too large. Or it cannot be decoded again, and such a
-    /// proposal must never get into a log.
-    fn check(&self, order: &Order<C::D>, encoded: &[u8]) -> Result<(), WriteError> {
-        let (Order::Write(_) | Order::WriteInSession(..)) = order else { return Ok(()) };
-        let (size, limit) = (encoded.len() as u64, self.host().config.max_proposal_bytes);
-        if size > limit.saturating_add(ORDER_OVERHEAD_BYTES as u64) {
-            let too_large = openraft_core::WriteError::<C>::TooLarge { size, limit };
-            return Err(WriteError::Refused { reason: too_large.to_string() });
-        }
-        match values::decode::<Order<C::D>>(encoded) {
-            Ok(_) => Ok(()),
-            Err(cause) => Err(WriteError::Refused { reason: values::unreadable::<C::D>(&cause) }),
-        }
-    }
-
-    /// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the leader. The
-    /// first attempt on this node takes `order`; later ones decode it again from `encoded`.
-    async fn try_order(
-        &self,
-        order: &mut Option<Order<C::D>>,
-        encoded: &[u8],
-        within: Duration,
-    ) -> Result<Outcome, WriteError> {
-        let (me, leader, address, fatal) = {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow();
-            let nodes = metrics.membership.membership.nodes();
-            let address = metrics.current_leader.and_then(|id| Some(nodes.get(&id)?.node.addr.clone()));
-            (metrics.id, metrics.current_leader, address, metrics.fatal.clone())
-        };
-        if let Some(fatal) = fatal {
-            return Err(WriteError::Stopped(self.host().why_stopped(fatal)));
-        }
-        if let Some(reason) = self.why_no_member() {
-            return Err(WriteError::NoMember { reason });
-        }
-        if leader == Some(me) {
-            if let Some(reason) = misfit::of_a_twin(&self.raft().metrics().borrow()) {
-                return Err(WriteError::NoMember { reason });
-            }
-            let order = match order.take() {
-                Some(order) => order,
-                None => values::decode(encoded)
-                    .map_err(|cause| WriteError::Refused { reason: values::unreadable::<C::D>(&cause) })?,
-            };
-            return Ok(carry_out(self.raft(), self.host(), order, within).await);
-        }
-        let (Some(to), Some(target), Some(cluster_id)) = (leader, address, self.replica.cluster_id()) else {
-            return Ok(Outcome::NotTaken(self.why_no_leader()));
-        };
-        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        let address = Address { to, cluster_id, within_ms };
-        Ok(self.host().forwarder.send(&target, self.replica.group(), address, encoded).await)
-    }
-
     /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns, this node
     /// has applied everything that was committed when the call was made, except with [`Consistency::Stale`]. Every node
     /// can do this.
@@ -410,50 +344,6 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// The future may be dropped at any time.
     pub async fn confirm_read(&self, consistency: Consistency) -> Result<(), ReadError> {
         self.confirmed(consistency).await.map(drop)
-    }
-
-    /// Like [`confirm_read`](Self::confirm_read). Returns the entry that this node had to apply for it, if the read is not stale.
-    pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
-        match consistency {
-            Consistency::Linearizable => self.confirm(false).await.map(Some),
-            Consistency::Lease if !self.host().config.lease_reads => Err(ReadError::LeasesOff),
-            Consistency::Lease => self.confirm(true).await.map(Some),
-            Consistency::Stale => Ok(None),
-        }
-    }
-
-    async fn confirm(&self, by_lease: bool) -> Result<LogId<u64>, ReadError> {
-        let env = &self.host().env;
-        let within = deadline::time_for(self.host().config.read_timeout_ms);
-        let end = env.now() + within;
-        loop {
-            if let Some(reason) = self.why_no_member() {
-                return Err(ReadError::NoMember { reason });
-            }
-            let policy = if by_lease && self.leads() { ReadPolicy::Lease } else { ReadPolicy::Follower };
-            let left = end.since(env.now());
-            let reason = match env.timeout(left, self.raft().ensure_linearizable(policy)).await {
-                Ok(Ok(log_id)) => return Ok(log_id),
-                Ok(Err(ReadIndexError::Fatal(fatal))) => {
-                    return Err(ReadError::Stopped(self.host().why_stopped(fatal)));
-                }
-                Ok(Err(ReadIndexError::NotLeader(forward))) if forward.leader.is_none() => {
-                    self.why_no_leader()
-                }
-                Ok(Err(error)) => self.with_the_missing(error.to_string()),
-                Err(_) => self.why_no_leader(),
-            };
-            if env.now() + PAUSE >= end {
-                return Err(ReadError::NotConfirmed { within, reason });
-            }
-            env.sleep(PAUSE).await;
-        }
-    }
-
-    fn leads(&self) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        metrics.current_leader == Some(metrics.id)
     }
 
     /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time, for example

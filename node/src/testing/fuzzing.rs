@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::app::pipe::CHUNK_BYTES;
 use crate::backup::format;
 #[cfg(feature = "routes")]
-use crate::http::admin;
-use crate::order::carry_out::{Order, Outcome, removal};
-use crate::order::forward::Address;
+use crate::http::admin::queries;
+use crate::order::message::{Address, Order, Outcome, removal};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
@@ -110,8 +109,8 @@ fn admin_query(input: &[u8]) -> Result<Vec<u8>, String> {
     let (which, query) = text.split_at_checked(1).ok_or("no query")?;
     let uri: axum::http::Uri = format!("/{query}").parse().map_err(|error| format!("{error}"))?;
     let again = match which {
-        "a" => admin::new_node(&uri).map(|new| addition(&new)),
-        "t" => admin::transfer_target(&uri).map(transfer),
+        "a" => queries::new_node(&uri).map(|new| addition(&new)),
+        "t" => queries::transfer_target(&uri).map(transfer),
         _ => return Err("no such query".to_owned()),
     };
     again.map(String::into_bytes).map_err(|error| error.message)

@@ -1,3 +1,5 @@
 //! Whether the nodes of a cluster demand the token from each other.
 
+pub(crate) mod enforcement;
 pub(crate) mod requirement;
+mod setting;

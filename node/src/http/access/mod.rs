@@ -23,7 +23,7 @@ use tokio::task::futures::TaskLocalFuture;
 
 use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
-use super::served::refusal;
+use super::answers::refusal;
 
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@ use http_body_util::Full;
 use hyper::{Method, Response};
 use openraft_client::api::{Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
 
-use crate::http::served::{json, refusal};
+use crate::http::answers::{json, refusal};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {

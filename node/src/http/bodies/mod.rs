@@ -22,8 +22,6 @@ use openraft_core::Config;
 use openraft_engine::{HumanTime, Timestamp};
 
 use self::room::{Reserve, Room, Upload};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// In bytes a second.
 const LEAST_RATE: u64 = 8 << 10;
@@ -101,42 +99,6 @@ impl axum::response::IntoResponse for BodyError {
     }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes: axum's extractors,
-    /// such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of the memory budget.
-    ///
-    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md` has the rules.
-    ///
-    /// ```no_run
-    /// # use openraft_node::{BodyError, NodeTypeConfig, RaftNode};
-    /// # #[cfg(feature = "routes")]
-    /// async fn upload<C: NodeTypeConfig>(
-    ///     node: RaftNode<C>,
-    ///     body: openraft_node::axum::body::Body,
-    /// ) -> Result<String, BodyError> {
-    ///     let bytes = node.read_body(body, 1 << 20).await?;
-    ///     Ok(format!("{} bytes", bytes.len()))
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    /// See [`BodyError`].
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn read_body<B>(&self, body: B, limit: u64) -> Result<Bytes, BodyError>
-    where
-        B: Body<Data = Bytes, Error: Display> + Unpin,
-    {
-        let host = self.host();
-        let reserve = |bytes| match self.raft().reserve(bytes) {
-            Ok(reservation) => Ok(Box::new(reservation) as Box<dyn Send>),
-            Err(error) => Err(error.to_string()),
-        };
-        read(body, limit, &host.env, &host.room_for_bodies, &reserve).await
-    }
-}
-
 /// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take, and at least
 /// the largest message of a leader. So a follower can always take what its leader sends.
 pub(crate) fn share_of(config: &Config) -> u64 {
@@ -151,7 +113,7 @@ fn kept_until(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
     now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / LEAST_RATE))
 }
 
-async fn read<B>(
+pub(crate) async fn read<B>(
     mut body: B,
     limit: u64,
     env: &Env,

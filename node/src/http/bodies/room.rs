@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 const MAKES_ROOM_BEHIND: Duration = Duration::from_secs(1);
 
 /// Takes bytes of the node's budget until the result is dropped, or says why it cannot.
-pub(super) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
+pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
 
 /// The memory for all bodies of a node.
 pub(crate) struct Room {

@@ -13,14 +13,13 @@ use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::holdings::{HeldReplica, Holdings};
-use super::misfit::Unfit;
+use super::misfit::advice_for_groups;
+use super::sets::{is_quorum, named};
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 
 /// How long a member may take to answer, unless the caller has less time.
 pub(crate) const CENSUS_WITHIN: Duration = Duration::from_secs(2);
-/// How many groups a message names.
-const NAMED: usize = 20;
 
 /// The members of a cluster, and what they have.
 #[derive(Debug, Default)]
@@ -83,11 +82,6 @@ impl<'a> FoundGroup<'a> {
         let (id, _) = leaders.max_by_key(|(_, held)| held.info.term)?;
         self.has_majority(|_| true).then_some(*id)
     }
-}
-
-/// Whether a majority of each set `votes`.
-pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> bool) -> bool {
-    voter_sets.iter().all(|voters| voters.iter().filter(|id| votes(**id)).count() > voters.len() / 2)
 }
 
 impl Census {
@@ -161,28 +155,6 @@ impl Census {
             misfits: misfits.collect(),
             silent: self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect(),
         }
-    }
-}
-
-/// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault, and whether the node is
-/// its only voter.
-pub(crate) fn advice_for_groups(id: u64, misfits: impl Iterator<Item = (u64, Unfit, bool)>) -> Vec<String> {
-    let mut alike: BTreeMap<(Unfit, bool), BTreeSet<u64>> = BTreeMap::new();
-    for (group, unfit, alone) in misfits {
-        alike.entry((unfit, alone)).or_default().insert(group);
-    }
-    let advice =
-        alike.into_iter().map(|((unfit, alone), groups)| unfit.advice(id, &named("group", &groups), alone));
-    advice.collect()
-}
-
-/// "the group 7", "the groups 7, 8", and so on. Of many, only the first are named.
-pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
-    let first: Vec<String> = numbers.iter().take(NAMED).map(u64::to_string).collect();
-    match numbers.len() {
-        1 => format!("the {what} {}", first[0]),
-        ..=NAMED => format!("the {what}s {}", first.join(", ")),
-        all => format!("the {what}s {} and {} more", first.join(", "), all - NAMED),
     }
 }
 

@@ -1,5 +1,6 @@
 use super::*;
-use crate::GroupInfo;
+use crate::members::misfit::Unfit;
+use crate::observe::group_info::GroupInfo;
 
 /// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its number.
 pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {

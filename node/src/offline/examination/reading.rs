@@ -7,10 +7,10 @@ use openraft_adapters::{
 };
 use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
 
-use super::{GroupExamination, LogFault, Store};
+use super::group::{GroupExamination, LogFault};
 use crate::app::pipe::CHUNK_BYTES;
-use crate::observe::status::MemberStatus;
-use crate::offline::any_types::AnyTypes;
+use crate::observe::report::MemberStatus;
+use crate::offline::any_types::{AnyTypes, Store};
 
 /// How many entries are read at once, and how many bytes of them.
 const READ_ENTRIES: u64 = 1 << 16;

@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::Survivor;
 use super::plan::{Plan, entries};
-use crate::offline::examination::{Examination, GroupExamination, LogFault};
+use crate::offline::examination::Examination;
+use crate::offline::examination::group::{GroupExamination, LogFault};
 
 /// What a recovery of each surviving directory would keep and lose. It only computes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

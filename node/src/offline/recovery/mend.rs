@@ -7,7 +7,7 @@ use openraft_engine::SavedVote;
 
 use super::plan::{Fate, Kept, Plan, SnapshotStep};
 use crate::app::pipe::CHUNK_BYTES;
-use crate::offline::examination::Store;
+use crate::offline::any_types::Store;
 use crate::offline::examination::reading::{examine, has_ended};
 use crate::parts::GROUP;
 

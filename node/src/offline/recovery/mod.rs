@@ -20,9 +20,10 @@ use openraft_network_http::Dialer;
 use openraft_storage_sled::{OpenError, SledStore};
 
 use self::plan::Plan;
-use super::examination::{Examination, Store, open};
+use super::any_types::Store;
+use super::examination::{Examination, open};
 use crate::builder::check;
-use crate::observe::status::{MemberStatus, NodeStatus};
+use crate::observe::report::{MemberStatus, NodeStatus};
 use crate::order::forward::Forwarder;
 use crate::order::whois::{self, Found};
 use crate::parts::GROUP;

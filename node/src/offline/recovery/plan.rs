@@ -10,8 +10,9 @@ use std::path::PathBuf;
 
 use openraft_engine::{LogId, LogIdOptionExt};
 
-use crate::observe::status::MemberStatus;
-use crate::offline::examination::{Examination, GroupExamination, LogFault};
+use crate::observe::report::MemberStatus;
+use crate::offline::examination::Examination;
+use crate::offline::examination::group::{GroupExamination, LogFault};
 use crate::parts::GROUP;
 
 type Id = LogId<u64>;

@@ -1,0 +1,60 @@
+//! What a replica waits for while it is no member yet.
+
+use std::collections::BTreeMap;
+
+use openraft_core::formation::{FormationStatus, PeerFormation};
+use openraft_engine::BasicNode;
+use tokio::sync::watch;
+
+/// What a node that arrives waits for, in words for an operator.
+#[derive(Clone)]
+pub(crate) enum Waiting {
+    /// It waits for the other listed nodes.
+    Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
+    /// It waits for a member to answer.
+    Joining(watch::Receiver<String>),
+}
+
+impl Waiting {
+    /// One sentence for each thing that is missing; each continues "the node waits".
+    pub(crate) fn sentences(&self) -> Vec<String> {
+        match self {
+            Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
+            Self::Forming(status, list) => {
+                let status = status.borrow();
+                let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
+                let peers = status.peers.iter().filter(|_| !status.formed);
+                let missing = peers.filter_map(|(id, peer)| match peer {
+                    // The network's error already names the node and its address.
+                    PeerFormation::Waiting { reason } if reason.contains(address(id)) => {
+                        Some(format!("for node {id}: {reason}"))
+                    }
+                    PeerFormation::Waiting { reason } => {
+                        Some(format!("for node {id} at {}: {reason}", address(id)))
+                    }
+                    PeerFormation::Recorded => None,
+                });
+                missing.collect()
+            }
+        }
+    }
+
+    /// All of them in one sentence, with an explanation.
+    pub(crate) fn sentence(&self) -> String {
+        let sentences = self.sentences();
+        if sentences.is_empty() {
+            return "the node is starting".to_owned();
+        }
+        let (what, remedy) = match self {
+            Self::Forming(..) => (
+                "the cluster is not formed yet: every listed node must run; the node waits",
+                "Start the nodes that do not answer, or correct the list on all nodes",
+            ),
+            Self::Joining(_) => (
+                "the node has not joined its cluster yet: it waits",
+                "One of the members that it is to join must run, and know a leader",
+            ),
+        };
+        format!("{what} {}. {remedy}", sentences.join("; "))
+    }
+}

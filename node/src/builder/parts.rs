@@ -1,0 +1,27 @@
+//! The stores and the state machine on which a node starts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, RaftStateMachine};
+use openraft_multi::StateMachines;
+
+use crate::observe::report::DiskCounters;
+use crate::parts::NodeTypeConfig;
+
+/// The state machine is an author's own, as are log store and identity.
+pub struct OfParts<C: NodeTypeConfig> {
+    pub(super) identity: Arc<dyn IdentityStore<C>>,
+    pub(super) log: Arc<dyn RaftLogStorage<C>>,
+    pub(super) state_machine: Box<dyn RaftStateMachine<C>>,
+    pub(super) groups: Option<GroupParts<C>>,
+    pub(super) disk: DiskCounters,
+    /// The directory, if the node has opened its store itself.
+    pub(super) dir: Option<PathBuf>,
+}
+
+/// What the other groups of a node need.
+pub(super) struct GroupParts<C: NodeTypeConfig> {
+    pub(super) store: Arc<dyn GroupStore<C>>,
+    pub(super) state_machines: StateMachines<C>,
+}

@@ -1,0 +1,78 @@
+//! The settings of a node that do not depend on its state machine.
+
+use std::sync::Arc;
+
+use openraft_adapters::Env;
+use openraft_client::Token;
+use openraft_core::Config;
+use openraft_engine::BasicNode;
+use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, SnapshotLimits, Tls};
+use serde_json::Map;
+use tokio::net::TcpListener;
+
+use crate::http::access::probes::ProbePaths;
+#[cfg(feature = "routes")]
+use crate::http::routes::Routes;
+use crate::observe::report::Details;
+use crate::parts::{NodeNetwork, NodeTypeConfig};
+
+/// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
+pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;
+
+/// What does not depend on the state machine. The methods of [`NodeBuilder`](crate::NodeBuilder) explain the fields.
+pub(super) struct Settings<C: NodeTypeConfig> {
+    pub(super) listen: Option<String>,
+    pub(super) listener: Option<TcpListener>,
+    /// Further addresses, each with the highest role that it serves.
+    pub(super) listen_also: Vec<(String, Role)>,
+    pub(super) advertise: Option<String>,
+    pub(super) cluster: Vec<(u64, BasicNode)>,
+    pub(super) join: Vec<BasicNode>,
+    pub(super) promote: bool,
+    pub(super) condition: Option<Condition>,
+    pub(super) config: Config,
+    pub(super) network: Option<Arc<dyn NodeNetwork<C>>>,
+    pub(super) options: HttpOptions,
+    pub(super) limits: ServerLimits,
+    pub(super) tls: Option<Tls>,
+    pub(super) token: Option<Token>,
+    pub(super) spread_leaders: bool,
+    pub(super) resolver: Option<Arc<dyn Resolver>>,
+    pub(super) snapshots: SnapshotLimits,
+    pub(super) env: Option<Env>,
+    #[cfg(feature = "routes")]
+    pub(super) routes: Routes<C>,
+    pub(super) details: Details,
+    pub(super) probes: ProbePaths,
+    pub(super) trusted_origins: Vec<String>,
+}
+
+impl<C: NodeTypeConfig> Settings<C> {
+    pub(super) fn new() -> Self {
+        Self {
+            listen: None,
+            listener: None,
+            listen_also: Vec::new(),
+            advertise: None,
+            cluster: Vec::new(),
+            join: Vec::new(),
+            promote: true,
+            condition: None,
+            config: Config::default(),
+            network: None,
+            options: HttpOptions::default(),
+            limits: ServerLimits::default(),
+            tls: None,
+            token: None,
+            spread_leaders: false,
+            resolver: None,
+            snapshots: SnapshotLimits::default(),
+            env: None,
+            #[cfg(feature = "routes")]
+            routes: Routes::new(),
+            details: Arc::new(Map::new),
+            probes: ProbePaths::default(),
+            trusted_origins: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Where the node of an application keeps its data, and how it opens that.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
+use openraft_client::App;
+#[cfg(feature = "sled")]
+use openraft_storage_sled::{SledOptions, SledStore};
+
+use crate::app::types::NodeTypes;
+#[cfg(feature = "sled")]
+use crate::arrival::rejoining::Note;
+use crate::error::StartError;
+use crate::observe::report::DiskCounters;
+#[cfg(feature = "sled")]
+use crate::observe::report::DiskStatus;
+#[cfg(feature = "sled")]
+use crate::parts::{GROUP, NodeTypeConfig};
+
+/// Where an application's node stores its data.
+pub(super) enum Storage<A: App> {
+    #[cfg(feature = "sled")]
+    Directory {
+        dir: PathBuf,
+        options: SledOptions<u64>,
+    },
+    Store(Store<A>),
+}
+
+pub(super) struct Store<A: App> {
+    pub(super) identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
+    pub(super) log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
+    pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    pub(super) groups: Option<Arc<dyn GroupStore<NodeTypes<A>>>>,
+    pub(super) disk: DiskCounters,
+    pub(super) dir: Option<PathBuf>,
+}
+
+impl<A: App> Storage<A> {
+    pub(super) async fn open(self) -> Result<Store<A>, StartError> {
+        match self {
+            #[cfg(feature = "sled")]
+            Self::Directory { dir, options } => open(dir, options).await,
+            Self::Store(store) => Ok(store),
+        }
+    }
+}
+
+#[cfg(feature = "sled")]
+async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
+    let path = dir.clone();
+    let opened = tokio::task::spawn_blocking(move || open_store(&path, options)).await;
+    let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
+    let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
+    let store = store.map_err(unusable)?;
+    // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the node remain.
+    let weak = Arc::downgrade(&store);
+    let disk = move || -> Option<DiskStatus> {
+        let store = weak.upgrade()?;
+        let written = store.log_metrics();
+        Some(DiskStatus {
+            syncs: written.rounds,
+            bytes: written.bytes,
+            longest_sync_us: written.longest_sync.as_micros() as u64,
+            free_bytes: store.free_bytes(),
+            needed_bytes: store.snapshot_room_bytes(),
+        })
+    };
+    Ok(Store {
+        disk: Arc::new(disk),
+        log: store.log(GROUP),
+        snapshots: Arc::new(store.snapshots(GROUP)),
+        groups: Some(store.clone()),
+        identity: store,
+        dir: Some(dir),
+    })
+}
+
+/// Opens the store in `dir`. If the node has noted that its cluster has removed this store, moves it aside and creates a new one.
+#[cfg(feature = "sled")]
+fn open_store<C: NodeTypeConfig>(
+    dir: &std::path::Path,
+    options: SledOptions<u64>,
+) -> Result<Arc<SledStore<C>>, String> {
+    let store = SledStore::<C>::open(dir, options.clone()).map_err(|error| error.to_string())?;
+    let old_store = Note::read(dir)?.and_then(|note| note.old_store);
+    if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
+        return Ok(store);
+    }
+    drop(store);
+    let aside = openraft_storage_sled::set_aside(dir).map_err(|error| error.to_string())?;
+    tracing::warn!(
+        id = options.node_id, to = %aside.display(),
+        "the old files of this node were moved aside; keep them until the cluster serves all data without them"
+    );
+    SledStore::open(dir, options).map_err(|error| error.to_string())
+}

@@ -1,0 +1,101 @@
+//! The admin routes that only look, which a monitor may use.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{Uri, header};
+use axum::response::{IntoResponse, Response};
+use openraft_client::api::AT_OTHER_ADDRESS;
+
+use super::answers::HealthAnswer;
+use super::error::{AdminError, AdminErrorCode};
+use super::held::Held;
+use super::queries::{WithinQuery, query};
+use crate::http::access::may_name_peers;
+use crate::members::census::{CENSUS_WITHIN, GroupsHealth};
+use crate::observe::group_info::GroupInfo;
+use crate::observe::metrics::PROMETHEUS;
+use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
+use crate::observe::status::members;
+use crate::parts::NodeTypeConfig;
+
+pub(super) async fn status<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<NodeStatus>, AdminError> {
+    let mut status = held.node()?.status();
+    if !may_name_peers() {
+        status.leader_address = None;
+        status.details.insert(AT_OTHER_ADDRESS.to_owned(), true.into());
+    }
+    Ok(Json(status))
+}
+
+pub(super) async fn list<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<Vec<MemberStatus>>, AdminError> {
+    let node = held.node()?;
+    let metrics = node.raft().metrics();
+    Ok(Json(members(&metrics.borrow())))
+}
+
+pub(super) async fn groups<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<Vec<GroupInfo>>, AdminError> {
+    Ok(Json(held.node()?.group_list()))
+}
+
+/// The status of every node.
+pub(super) async fn cluster<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<Vec<FoundNode>>, AdminError> {
+    Ok(Json(held.node()?.cluster_status().await))
+}
+
+/// The state of the groups of all members.
+pub(super) async fn groups_health<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    uri: Uri,
+) -> Result<Json<GroupsHealth>, AdminError> {
+    let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
+    let within = within_ms.map_or(CENSUS_WITHIN, Duration::from_millis).min(CENSUS_WITHIN);
+    Ok(Json(held.node()?.groups_health(within).await))
+}
+
+/// A page that shows the cluster.
+pub(super) async fn page() -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
+        (header::CACHE_CONTROL, "no-cache"),
+        // It loads nothing and sends nothing, except to this node.
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; connect-src 'self'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+             base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        ),
+    ];
+    (headers, include_str!("ui.html")).into_response()
+}
+
+pub(super) async fn metrics<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Response, AdminError> {
+    let text = held.node()?.prometheus();
+    Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
+}
+
+/// The process runs and answers.
+pub(super) async fn health() -> Json<HealthAnswer> {
+    Json(HealthAnswer { status: "ok".to_owned() })
+}
+
+/// The node can serve reads and writes.
+pub(super) async fn ready<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<HealthAnswer>, AdminError> {
+    let node = held.node()?;
+    match node.check_ready().await {
+        Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),
+        Err(message) => {
+            Err(AdminError { code: AdminErrorCode::NotReady, message, leader: node.leader_elsewhere() })
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The admin routes that need an operator: those that change something, and backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{Method, Uri, header};
+use axum::response::{IntoResponse, Response};
+use openraft_adapters::engine::LogIdOptionExt;
+use openraft_client::api::Code;
+use openraft_client::{Consistency, ReadError, WriteError};
+use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
+
+use super::answers::{MembersAnswer, SnapshotAnswer, TokenAnswer, TransferAnswer, VersionAnswer};
+use super::error::{AdminError, AdminErrorCode};
+use super::held::Held;
+use super::queries::{
+    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, id_of, new_node, query, to, transfer_target,
+};
+use crate::backup::BackupError;
+use crate::members::removal::Removal;
+use crate::members::replacement::Replacement;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
+    fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
+        let (code, reason) = (error.code(), error.into_reason());
+        let (code, message) = match code {
+            Code::NotProposed | Code::Overloaded => (
+                AdminErrorCode::NotProposed,
+                format!(
+                    "no leader accepted the request in time: {reason}; nothing was changed, it is safe to try again"
+                ),
+            ),
+            Code::OutcomeUnknown => {
+                (code.into(), format!("{reason}; it is safe to try again; {}", self.why_no_quorum()))
+            }
+            Code::Refused => (refused, reason),
+            code => (code.into(), reason),
+        };
+        AdminError { code, message, leader: self.leader_elsewhere() }
+    }
+}
+
+/// Adds a node with the given store, or changes the address of a member.
+pub(super) async fn add<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<MembersAnswer>, AdminError> {
+    let id = id_of(id)?;
+    let new = new_node(&uri)?;
+    change(&held, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), false).await
+}
+
+/// Removes a node, a voter or not.
+pub(super) async fn remove<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<MembersAnswer>, AdminError> {
+    let id = id_of(id)?;
+    let RemoveQuery { force, despite_groups } = query(&uri, "?force=true, ?despite_groups=true, or both")?;
+    let node = held.node()?;
+    let removed = node.remove(Removal { id, force, despite_groups }).await;
+    let log_index = removed.map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))?;
+    Ok(Json(MembersAnswer { log_index }))
+}
+
+/// Lets a node come back with a new store.
+pub(super) async fn replace<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<Replacement>, AdminError> {
+    let id = id_of(id)?;
+    let ReplaceQuery { address } = query(&uri, "?address=HOST:PORT")?;
+    let node = held.node()?;
+    let replaced = node.replace_member(id, address.as_deref()).await;
+    replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+}
+
+/// Drops this node's replica of a group.
+#[cfg(feature = "sled")]
+pub(super) async fn discard<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    group: Id,
+    uri: Uri,
+) -> Result<Json<serde_json::Value>, AdminError> {
+    use crate::{Discard, GroupError};
+    let Ok(Path(group)) = group else {
+        let message = "name the group by its number, as in groups/7/discard";
+        return Err(AdminError::new(AdminErrorCode::BadQuery, message));
+    };
+    let ForceQuery { force } = query(&uri, "?force=true")?;
+    let (code, error) = match held.node()?.discard(Discard { group, force }).await {
+        Ok(place) => return Ok(Json(serde_json::json!({ "kept_in": place.to_string_lossy() }))),
+        Err(error @ GroupError::Stopped) => (AdminErrorCode::Stopped, error),
+        Err(error @ GroupError::Failed { .. }) => (AdminErrorCode::OutcomeUnknown, error),
+        Err(error) => (AdminErrorCode::ChangeRefused, error),
+    };
+    Err(AdminError::new(code, error.to_string()))
+}
+
+#[cfg(not(feature = "sled"))]
+pub(super) async fn discard<C: NodeTypeConfig>(_: State<Held<C>>) -> AdminError {
+    AdminError::new(AdminErrorCode::ChangeRefused, crate::app::groups::DISCARDS_ITSELF)
+}
+
+/// Makes a voter of a learner that has caught up.
+pub(super) async fn promote<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<MembersAnswer>, AdminError> {
+    let id = id_of(id)?;
+    let ForceQuery { force } = query(&uri, "?force=true")?;
+    change(&held, MembershipChange::AddVoters(BTreeSet::from([id])), force).await
+}
+
+async fn change<C: NodeTypeConfig>(
+    held: &Held<C>,
+    change: MembershipChange<u64, BasicNode>,
+    force: bool,
+) -> Result<Json<MembersAnswer>, AdminError> {
+    let node = held.node()?;
+    let changed = match force {
+        true => node.force_change_members(change).await,
+        false => node.change_members(change).await,
+    };
+    match changed {
+        Ok(log_index) => Ok(Json(MembersAnswer { log_index })),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+    }
+}
+
+pub(super) async fn transfer<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    uri: Uri,
+) -> Result<Json<TransferAnswer>, AdminError> {
+    let to = transfer_target(&uri)?;
+    let node = held.node()?;
+    match node.transfer_leader(to).await {
+        Ok(from) => Ok(Json(TransferAnswer { from })),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::TransferFailed)),
+    }
+}
+
+pub(super) async fn raise_version<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    uri: Uri,
+) -> Result<Json<VersionAnswer>, AdminError> {
+    let to = to(&uri, "VERSION")?.map(ClusterVersion);
+    let node = held.node()?;
+    match node.raise_version(to).await {
+        Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+    }
+}
+
+pub(super) async fn require_token<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    method: Method,
+    uri: Uri,
+) -> Result<Json<TokenAnswer>, AdminError> {
+    if uri.query().is_some() {
+        return Err(AdminError::new(
+            AdminErrorCode::BadQuery,
+            "there is no query: DELETE takes it back".to_owned(),
+        ));
+    }
+    let (node, required) = (held.node()?, method == Method::POST);
+    match node.set_token_required(required).await {
+        Ok(()) => Ok(Json(TokenAnswer { required })),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+    }
+}
+
+/// The state of the application, from the node that is asked.
+pub(super) async fn backup<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+    uri: Uri,
+) -> Result<Response, AdminError> {
+    let BackupQuery { stale } = query(&uri, "?stale=true")?;
+    let node = held.node()?;
+    let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
+    match node.backup(consistency).await {
+        Ok(pieces) => {
+            let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
+            Ok((kind, Body::from_stream(pieces)).into_response())
+        }
+        Err(error) => {
+            let code = match &error {
+                BackupError::Read(ReadError::Stopped(_)) => AdminErrorCode::Stopped,
+                BackupError::Read(_) | BackupError::NoSnapshot { .. } => AdminErrorCode::NotReady,
+                // No other node would give one either.
+                _ => AdminErrorCode::Refused,
+            };
+            let message = match error {
+                BackupError::Read(ReadError::NotConfirmed { reason, .. }) => {
+                    format!(
+                        "this node could not make sure that it is up to date: {reason}; a stale backup needs no leader"
+                    )
+                }
+                BackupError::Read(ReadError::NoMember { reason }) => {
+                    format!(
+                        "this node is not a member of its cluster: {reason}; a stale backup has what it holds"
+                    )
+                }
+                error => error.to_string(),
+            };
+            Err(AdminError { code, message, leader: node.leader_elsewhere() })
+        }
+    }
+}
+
+/// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.
+pub(super) async fn snapshot<C: NodeTypeConfig>(
+    State(held): State<Held<C>>,
+) -> Result<Json<SnapshotAnswer>, AdminError> {
+    let node = held.node()?;
+    let ordered = node.raft().trigger().snapshot().await;
+    let ordered = ordered.map_err(|fatal| AdminError::new(AdminErrorCode::Stopped, fatal.to_string()))?;
+    let (applied, held) = {
+        let metrics = node.raft().metrics();
+        let metrics = metrics.borrow();
+        (metrics.applied.index(), metrics.snapshot.index())
+    };
+    let message = match (ordered, held) {
+        (true, _) => "a snapshot is being made; the status shows when it is done".to_owned(),
+        (false, Some(held)) if applied == Some(held) => {
+            format!("nothing was applied since the snapshot at log index {held}")
+        }
+        (false, _) => "one is being made or received already, or nothing was applied yet".to_owned(),
+    };
+    Ok(Json(SnapshotAnswer {
+        node: node.replica().node_id,
+        ordered,
+        message,
+        applied_index: applied,
+        snapshot_index: held,
+    }))
+}

@@ -1,0 +1,118 @@
+//! The paths and query strings of the admin routes.
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Query};
+use axum::http::Uri;
+use openraft_engine::{BasicNode, NewNode, StoreId};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::error::{AdminError, AdminErrorCode};
+use crate::builder::check;
+
+/// The query string of `uri`. `usage` describes it in the error.
+pub(super) fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
+    Query::try_from_uri(uri).map(|Query(query)| query).map_err(|_| {
+        let query = uri.query().unwrap_or_default();
+        AdminError::new(
+            AdminErrorCode::BadQuery,
+            format!("the query `{query}` is not understood; use {usage}"),
+        )
+    })
+}
+
+/// The node in the path.
+pub(super) type Id = Result<Path<u64>, PathRejection>;
+
+pub(super) fn id_of(id: Id) -> Result<u64, AdminError> {
+    match id {
+        Ok(Path(id)) if id > 0 => Ok(id),
+        _ => {
+            let message = "name the node by its id, a whole number from 1 on, as in members/4";
+            Err(AdminError::new(AdminErrorCode::BadQuery, message))
+        }
+    }
+}
+
+/// The query string of the health of groups.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WithinQuery {
+    pub(super) within_ms: Option<u64>,
+}
+
+/// The query string of a promotion.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ForceQuery {
+    #[serde(default)]
+    pub(super) force: bool,
+}
+
+/// The query string of a removal.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RemoveQuery {
+    pub(super) force: bool,
+    pub(super) despite_groups: bool,
+}
+
+/// The query string of a replacement.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReplaceQuery {
+    pub(super) address: Option<String>,
+}
+
+/// The query string of a backup.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BackupQuery {
+    #[serde(default)]
+    pub(super) stale: bool,
+}
+
+/// The query string of an addition.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AddQuery {
+    address: String,
+    store_id: String,
+    #[serde(default)]
+    learner: bool,
+}
+
+/// The node that the query of an addition describes.
+pub(crate) fn new_node(uri: &Uri) -> Result<NewNode<BasicNode>, AdminError> {
+    let not_understood = |what: String| {
+        let query = uri.query().unwrap_or_default();
+        let message = format!(
+            "the query `{query}` is not understood ({what}); the parameters are address=HOST:PORT, store_id=STORE and \
+             learner=true"
+        );
+        AdminError::new(AdminErrorCode::BadQuery, message)
+    };
+    let Query(query): Query<AddQuery> =
+        Query::try_from_uri(uri).map_err(|error| not_understood(error.to_string()))?;
+    check::reachable("the node", &query.address).map_err(|error| not_understood(error.to_string()))?;
+    let store_id =
+        u128::from_str_radix(&query.store_id, 16).map_err(|error| not_understood(error.to_string()))?;
+    Ok(NewNode { store_id: StoreId(store_id), node: BasicNode::new(query.address), promote: !query.learner })
+}
+
+/// The query string of a transfer, and of a raised version.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ToQuery<T> {
+    to: Option<T>,
+}
+
+/// The value of `?to=`, if there is one. `what` describes it in the error.
+pub(super) fn to<T: DeserializeOwned>(uri: &Uri, what: &str) -> Result<Option<T>, AdminError> {
+    query(uri, &format!("?to={what}")).map(|ToQuery { to }| to)
+}
+
+/// The target of a transfer, if the query names one.
+pub(crate) fn transfer_target(uri: &Uri) -> Result<Option<u64>, AdminError> {
+    to(uri, "ID")
+}

@@ -1,0 +1,38 @@
+//! Answers in JSON that need no router.
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
+use openraft_client::api::{Code, ErrorBody};
+use serde::Serialize;
+
+use super::bodies::BodyError;
+
+/// An error in the form of all errors of a node. By this form, the receiver knows that no proxy has sent it.
+pub(crate) fn refusal(code: Code, message: &str) -> Response<Full<Bytes>> {
+    with_status(code.status(), json(&ErrorBody::new(code, message)))
+}
+
+fn with_status(status: StatusCode, mut answer: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
+    *answer.status_mut() = status;
+    answer
+}
+
+pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
+    let mut answer = Response::new(Full::from(serde_json::to_vec(value).unwrap_or_default()));
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+}
+
+/// The answer to another method than `allowed`, on a path between nodes.
+pub(crate) fn only_for_nodes(allowed: &'static str) -> Response<Full<Bytes>> {
+    let mut answer = refusal(Code::MethodNotAllowed, "only other nodes use this path");
+    answer.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    answer
+}
+
+/// The answer to a request whose body was not read.
+pub(crate) fn unread(error: &BodyError, message: &str) -> Response<Full<Bytes>> {
+    with_status(error.status(), refusal(error.code(), message))
+}

@@ -1,0 +1,52 @@
+//! What a build without routes for clients serves.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::future;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, StatusCode};
+use openraft_client::api;
+use tower_service::Service;
+
+use super::answers::json;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::{RaftNode, WeakNode};
+
+/// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
+/// address.
+pub(crate) struct Bare<C: NodeTypeConfig>(WeakNode<C>);
+
+impl<C: NodeTypeConfig> Bare<C> {
+    pub(crate) fn new(node: &RaftNode<C>) -> Self {
+        Self(node.downgrade())
+    }
+}
+
+impl<C: NodeTypeConfig> Clone for Bare<C> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<C: NodeTypeConfig> Service<Request<Incoming>> for Bare<C> {
+    type Response = Response<Full<Bytes>>;
+    type Error = Infallible;
+    type Future = future::Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        let mut answer = Response::new(Full::default());
+        let asked = request.method() == Method::GET && request.uri().path() == api::STATUS_PATH;
+        match self.0.upgrade().filter(|_| asked) {
+            Some(node) => answer = json(&node.status()),
+            None => *answer.status_mut() = StatusCode::NOT_FOUND,
+        }
+        future::ready(Ok(answer))
+    }
+}

@@ -1,0 +1,34 @@
+//! Puts routes behind the check of the role that they need.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use openraft_network_http::Role;
+
+use super::access::{Caller, Denied, Gate};
+
+/// Puts `routes` behind [`Gate::permit`].
+pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
+    routes.layer(from_fn_with_state((gate.clone(), role), for_role))
+}
+
+async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Request, next: Next) -> Response {
+    pass(&gate, gate.permit(&request, role), request, next).await
+}
+
+/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no role.
+pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+    let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
+    let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);
+    let verdict = caller.map_or(Ok(()), |caller| caller.needs(Role::Client));
+    pass(&gate, verdict, request, next).await
+}
+
+async fn pass(gate: &Gate, verdict: Result<(), Denied>, request: Request, next: Next) -> Response {
+    let Err(denied) = verdict else { return next.run(request).await };
+    gate.read_rest(request.into_body()).await;
+    denied.answer().into_response()
+}

@@ -1,0 +1,120 @@
+//! The part of the replaced node in a replacement: it confirms its removal, and prepares to join again.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use openraft_client::shared::values;
+use openraft_engine::{ClusterId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use crate::arrival::rejoining::Note;
+use crate::order::message::{Address, Order};
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// Where a node takes a [`RejoinOrder`].
+pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";
+
+/// Tells a node that it was removed, and is to join again.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RejoinOrder {
+    /// The store on which the node runs.
+    pub(crate) store_id: StoreId,
+    pub(crate) cluster_id: ClusterId,
+    /// The member that sends this.
+    pub(crate) sender: u64,
+    /// The addresses of the other members.
+    pub(crate) members: BTreeMap<u64, String>,
+}
+
+/// What a node does after [`RaftNode::replace_member`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReplacedNode {
+    /// It is a sound member, and was left as it is.
+    TakesPart,
+    /// It runs on a new store already, and joins now.
+    Joins,
+    /// It has stopped. At its next start, it moves its files aside and joins.
+    Restarts,
+    /// It is no member now, and was not told: it does not answer, or cannot join by itself. Start it on a new store.
+    Removed,
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it is.
+    pub(crate) async fn take_rejoin_order(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
+        let node = self.clone();
+        let taken = self.detached("rejoining", async move { node.rejoin(order).await });
+        taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
+    }
+
+    async fn rejoin(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
+        let (rejoining, own) = (&self.host().rejoining, self.holdings());
+        if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
+            return Err("it runs on another store, or in another cluster, than the order names".to_owned());
+        }
+        if rejoining.has_stopped_the_node() {
+            return Ok(ReplacedNode::Restarts);
+        }
+        if let Some(reason) = own.why_to_keep() {
+            return Err(reason);
+        }
+        let is_sound = own.is_whole();
+        match self.is_removed(&order).await? {
+            true => {}
+            // It has joined by itself meanwhile.
+            false if is_sound => return Ok(ReplacedNode::TakesPart),
+            false => return Err("the leader still has it as a member".to_owned()),
+        }
+        let is_new = is_sound && !self.raft().is_initialized();
+        let note = Note {
+            old_store: (!is_new).then_some(own.store_id),
+            members: order.members.into_values().collect(),
+            promote: self.is_meant_to_vote(),
+        };
+        rejoining.remember(note.clone()).await?;
+        if is_new {
+            rejoining.told.send_replace(Some(note));
+            return Ok(ReplacedNode::Joins);
+        }
+        tracing::warn!(
+            id = own.id,
+            "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
+        );
+        // The groups stop first: the program may start the node again as soon as the core has ended.
+        if let Some(groups) = self.groups() {
+            groups.shutdown().await;
+        }
+        rejoining.stopped.store(true, Ordering::Release);
+        // It may have ended already.
+        let _ = self.raft().shutdown().await;
+        Ok(ReplacedNode::Restarts)
+    }
+
+    /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may know no leader, and the
+    /// leader may run an earlier release, so the sender of the order gets that confirmation.
+    async fn is_removed(&self, order: &RejoinOrder) -> Result<bool, String> {
+        let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
+        let question = postcard::to_stdvec(&Order::<C::D>::IsRemoved(self.replica())).unwrap_or_default();
+        let address = Address {
+            to: order.sender,
+            cluster_id: order.cluster_id,
+            within_ms: self.config().read_timeout_ms,
+        };
+        let answer = self.host().forwarder.send(target, None, address, &question).await.into_result();
+        values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
+    }
+
+    /// What it was in its cluster, if it still knows; otherwise what it was started as.
+    fn is_meant_to_vote(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        let membership = &metrics.membership.membership;
+        let member = membership.nodes().get(&metrics.id);
+        member.map_or(self.host().rejoining.promote, |member| {
+            member.promote || membership.is_voter(&metrics.id)
+        })
+    }
+}

@@ -1,0 +1,105 @@
+//! What a node counts itself: its writes as the leader, and the changes of the leader.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft_core::{LeadershipChange, LeadershipGuard, Raft, WriteError};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use crate::parts::NodeTypeConfig;
+
+/// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
+const SHORTEST: f64 = 0.0001;
+const FACTOR: f64 = 2.0;
+const BUCKETS: u16 = 18;
+
+pub(super) type Label = [(&'static str, String); 1];
+
+pub(super) fn label(name: &'static str, value: impl ToString) -> Label {
+    [(name, value.to_string())]
+}
+
+/// What a node counts itself.
+pub(crate) struct Counters {
+    pub(super) by_outcome: Family<Label, Counter>,
+    done: Counter,
+    not_proposed: Counter,
+    overloaded: Counter,
+    unknown: Counter,
+    pub(super) duration: Histogram,
+    /// The sum of all values in `duration`, in microseconds.
+    duration_us: AtomicU64,
+    pub(super) leader_changes: Counter,
+}
+
+impl Counters {
+    pub(crate) fn new() -> Arc<Self> {
+        let by_outcome = Family::<Label, Counter>::default();
+        let of = |outcome: &str| by_outcome.get_or_create_owned(&label("outcome", outcome));
+        let (done, not_proposed) = (of("done"), of("not_proposed"));
+        let (overloaded, unknown) = (of("overloaded"), of("unknown"));
+        let duration = Histogram::new(exponential_buckets(SHORTEST, FACTOR, BUCKETS));
+        let leader_changes = Counter::default();
+        let duration_us = AtomicU64::new(0);
+        Arc::new(Self {
+            by_outcome,
+            done,
+            not_proposed,
+            overloaded,
+            unknown,
+            duration,
+            duration_us,
+            leader_changes,
+        })
+    }
+
+    /// Counts a write that this node has taken as the leader.
+    pub(crate) fn note_write<C: NodeTypeConfig, T>(&self, result: &Result<T, WriteError<C>>, took: Duration) {
+        let counter = match result {
+            Ok(_) => {
+                self.duration.observe(took.as_secs_f64());
+                self.duration_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+                &self.done
+            }
+            Err(
+                WriteError::NotLeader(_)
+                | WriteError::NotProposedInTime
+                | WriteError::TooLarge { .. }
+                | WriteError::NoSessions { .. },
+            ) => &self.not_proposed,
+            Err(WriteError::Overloaded { .. }) => &self.overloaded,
+            Err(_) => &self.unknown,
+        };
+        counter.inc();
+    }
+
+    /// How many writes this node has carried out as the leader.
+    pub(crate) fn writes(&self) -> u64 {
+        self.done.get()
+    }
+
+    /// How long they took together, in microseconds.
+    pub(crate) fn write_time_us(&self) -> u64 {
+        self.duration_us.load(Ordering::Relaxed)
+    }
+
+    /// Counts the leaders that this node learns of, until the returned guard is dropped.
+    pub(crate) fn watch_leaders<C: NodeTypeConfig>(self: &Arc<Self>, raft: &Raft<C>) -> LeadershipGuard<C> {
+        let counters = self.clone();
+        raft.on_leadership_change(move |change| {
+            if let LeadershipChange::Changed { leader: Some(_), .. } = change {
+                counters.leader_changes.inc();
+            }
+        })
+    }
+}
+
+impl fmt::Debug for Counters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Counters({} writes)", self.done.get())
+    }
+}

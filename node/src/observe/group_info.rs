@@ -1,0 +1,78 @@
+//! The status of a node's replica of another group than the group 0.
+
+use openraft_multi::{GroupReplica, GroupStatus, Standing};
+use serde::{Deserialize, Serialize};
+
+use crate::members::misfit;
+use crate::observe::status::role_of;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// The status of a node's replica of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupInfo {
+    /// The number of the group.
+    pub group: u64,
+    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or has stopped by itself, and `destroyed` if the group has ended.
+    pub role: String,
+    /// The term of the replica's current vote.
+    pub term: u64,
+    /// The node that leads, as far as this replica knows.
+    pub leader: Option<u64>,
+    /// The nodes with a vote.
+    pub voters: Vec<u64>,
+    /// The nodes without a vote.
+    pub learners: Vec<u64>,
+    /// The last entry that this replica has applied.
+    pub applied_index: Option<u64>,
+    /// What the replica waits for, or why it does not run.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub waiting_for: String,
+}
+
+impl<C: NodeTypeConfig> RaftNode<C> {
+    /// The status of each of this node's groups.
+    pub fn group_list(&self) -> Vec<GroupInfo> {
+        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
+        groups.into_iter().map(|(group, status)| info(group, status)).collect()
+    }
+}
+
+pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
+    let of_role = |role: &str, waiting_for: String| GroupInfo {
+        group,
+        role: role.to_owned(),
+        waiting_for,
+        ..GroupInfo::default()
+    };
+    let replica = match status {
+        GroupStatus::Running(replica) => replica,
+        GroupStatus::Failed { reason } => return of_role("failed", reason),
+        _ => return of_role("destroyed", String::new()),
+    };
+    let failure = replica.failure();
+    let GroupReplica { raft, standing, waiting, .. } = replica;
+    let standing = standing.borrow().clone();
+    match standing {
+        _ if failure.is_some() => {}
+        Standing::Arriving => return of_role("joining", waiting.borrow().clone()),
+        Standing::Excluded(reason) => return of_role("excluded", reason),
+        Standing::Member => {}
+    }
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    let membership = &metrics.membership.membership;
+    let voters = membership.voter_ids();
+    let (role, waiting_for) = match failure {
+        Some(cause) => ("failed", cause.to_string()),
+        None => (role_of(&metrics), misfit::advice(&metrics, Some(group)).unwrap_or_default()),
+    };
+    GroupInfo {
+        term: metrics.vote.term,
+        leader: metrics.current_leader,
+        learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
+        voters: voters.into_iter().collect(),
+        applied_index: metrics.applied.map(|log_id| log_id.index),
+        ..of_role(role, waiting_for)
+    }
+}

@@ -1,0 +1,74 @@
+//! What an examination finds of one group.
+
+use std::ops::Range;
+
+use openraft_engine::LogId;
+use serde::Serialize;
+
+use crate::observe::report::MemberStatus;
+
+/// What a node has of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupExamination {
+    /// The number of the group.
+    pub group: u64,
+    /// The term of the last vote.
+    pub term: u64,
+    /// The node for which it voted; `None` if it has never voted.
+    pub voted_for: Option<u64>,
+    /// The last entry that is no longer in the log, because a snapshot covers it.
+    pub purged: Option<LogId<u64>>,
+    /// The last entry of the log.
+    pub last_log_id: Option<LogId<u64>>,
+    /// The last entry that the node knew to be committed. It may be behind.
+    pub committed: Option<LogId<u64>>,
+    /// How many entries the log has.
+    pub entries: u64,
+    /// How many of them are writes of the application.
+    pub writes: u64,
+    /// How many bytes the entries have.
+    pub bytes: u64,
+    /// The index of the largest entry.
+    pub largest_index: Option<u64>,
+    /// The size of the largest entry, in bytes.
+    pub largest_bytes: u64,
+    /// The last entry that the snapshot covers.
+    pub snapshot: Option<LogId<u64>>,
+    /// The length of the snapshot, in bytes.
+    pub snapshot_bytes: u64,
+    /// The members, by the last membership in log or snapshot.
+    pub members: Vec<MemberStatus>,
+    /// What cannot be read, or does not fit its checksum.
+    pub damage: Vec<String>,
+    /// The random id of the group. Groups with the same number and different ids have nothing in common. `None` for the group
+    /// 0, which has the id of the cluster, and for a replica that was not admitted yet.
+    pub group_id: Option<String>,
+    /// The indexes of the entries that cannot be read, in ascending order.
+    pub damaged_entries: Vec<Range<u64>>,
+    /// Whether the replica has a snapshot that cannot be read.
+    pub snapshot_is_damaged: bool,
+    /// Why the replica takes no part in its group, if it does not.
+    pub fault: Option<LogFault>,
+    /// Whether the node has left the group, or the group has ended. The next start removes what is left of it.
+    pub has_ended: bool,
+    /// The first entry of each leader in the log.
+    #[serde(skip)]
+    pub(crate) leader_starts: Vec<LogId<u64>>,
+    /// Whether the state machine has the state up to `purged` in a place of its own.
+    #[serde(skip)]
+    pub(crate) has_own_snapshot: bool,
+}
+
+/// Why a replica takes no part in its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogFault {
+    /// A part of the log is lost, perhaps with the last vote.
+    LostVote,
+    /// The directory has lost writes that it had acknowledged, or is an older copy.
+    SetBack,
+    /// A leader had other entries in the place of committed ones. This directory may have the true ones.
+    Contradicted,
+}

@@ -1,0 +1,204 @@
+//! What nodes send to each other about an order: its receiver, the order itself, and its outcome.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft_adapters::{ClientSession, SessionError};
+use openraft_client::api::Effect;
+use openraft_core::{ChangeMembershipError, Config};
+use openraft_engine::{
+    BasicNode, ChangeRefused, ClusterId, ClusterVersion, HumanTime, LogId, MembershipChange, Replica,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::parts::NodeTypeConfig;
+
+/// The path at which a node receives orders from its peers.
+pub(crate) const ORDER_PATH: &str = "/node/v1/order";
+
+/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0 ignores it, and
+/// refuses the order because the group's id is not that of its cluster.
+pub(crate) const GROUP_QUERY: &str = "group=";
+
+/// The largest encoded size of an [`Address`], in bytes.
+pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
+
+/// The largest encoded size of an order without the proposal in it: its kind and its client session.
+pub(crate) const ORDER_OVERHEAD_BYTES: usize = 64;
+
+/// The largest order besides a write: a change of the members.
+pub(crate) const MAX_CHANGE_BYTES: usize = 64 * 1024;
+
+/// The largest order that is read, with its address, in bytes.
+pub(crate) fn largest_order(config: &Config) -> usize {
+    let proposal = usize::try_from(config.max_proposal_bytes).unwrap_or(usize::MAX);
+    proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
+}
+
+/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by another node,
+/// or by a node of another cluster. That node must not carry out the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Address {
+    /// The node.
+    pub(crate) to: u64,
+    /// The cluster of this node, or the id of the group.
+    pub(crate) cluster_id: ClusterId,
+    /// How long the order may take, in milliseconds.
+    pub(crate) within_ms: u64,
+}
+
+impl Address {
+    /// Decodes the receiver of the order in `body`. Also returns the order, which is still encoded.
+    ///
+    /// # Errors
+    /// The error of the decoder, as a text.
+    pub(crate) fn split(body: &[u8]) -> Result<(Self, &[u8]), String> {
+        postcard::take_from_bytes(body).map_err(|error| error.to_string())
+    }
+}
+
+/// A request that only the leader can carry out. Add variants only at the end, because nodes of different releases
+/// exchange it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Order<D> {
+    /// A proposal. Answered with its log id and the state machine's reply.
+    Write(D),
+    /// A change of the members that may be repeated. Answered with the index of the entry that states it, if there was
+    /// anything to change.
+    Change(MembershipChange<u64, BasicNode>),
+    /// A leader transfer to the given node, or to the most suitable one. Answered with the previous leader.
+    Transfer(Option<u64>),
+    /// A greater version of the cluster: the one named, or the newest that all members know. Answered with the version that
+    /// the cluster has then. A leader of release 0.1.0 refuses it.
+    RaiseVersion(Option<ClusterVersion>),
+    /// As `Change`, but the voters need not answer before it begins. A leader of release 0.1.0 refuses it.
+    ForceChange(MembershipChange<u64, BasicNode>),
+    /// Opens a client session. Answered with its log id. Only in clusters of a version with sessions.
+    OpenSession(u128),
+    /// As `Write`, in a client session: it may be repeated.
+    WriteInSession(ClientSession, D),
+    /// Asks whether the removal of this store is committed. Any member answers, after the leader has confirmed that the member is up
+    /// to date. Releases 0.1.0 and 0.2.0 refuse it.
+    IsRemoved(Replica<u64>),
+    /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states. Answered with [`Changed`].
+    /// Releases 0.1.0 and 0.2.0 refuse it.
+    ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
+    /// Sets whether nodes demand the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
+    SetTokenRequired(bool),
+}
+
+/// The answer to [`Order::ChangeIf`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Changed {
+    /// The index of the entry that states the change, if there was anything to change.
+    Done(Option<u64>),
+    /// Another membership is in force, and stays.
+    OtherMembership,
+}
+
+/// The removal of one node.
+pub(crate) fn removal(id: u64) -> MembershipChange<u64, BasicNode> {
+    MembershipChange::RemoveNodes(BTreeSet::from([id]))
+}
+
+impl<D> Order<D> {
+    pub(crate) fn change(change: MembershipChange<u64, BasicNode>, force: bool) -> Self {
+        if force { Self::ForceChange(change) } else { Self::Change(change) }
+    }
+
+    /// Whether the order is idempotent, so that it may be sent again if its outcome is unknown.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        // A second request to open a session might open it again after it has expired.
+        !matches!(self, Self::Write(_) | Self::OpenSession(_))
+    }
+}
+
+/// The outcome of an order on the node that received it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    /// It was carried out. Contains the answer, encoded with postcard.
+    Done(Vec<u8>),
+    /// Certainly not proposed. Another node may accept it, or this one later.
+    NotTaken(String),
+    /// Certainly not proposed, because the leader is overloaded. The caller should pause before it tries again.
+    Overloaded(String),
+    /// Certainly not proposed, and asking again does not help.
+    Refused(String),
+    /// The outcome is unknown: the order may still take effect.
+    Unknown(String),
+    /// A write in a client session, which was not executed because of the session.
+    NotInSession(SessionError),
+    /// There are no client sessions.
+    NoSessions(String),
+}
+
+impl Outcome {
+    pub(crate) fn done(answer: &impl Serialize) -> Self {
+        match postcard::to_stdvec(answer) {
+            Ok(answer) => Self::Done(answer),
+            Err(error) => Self::Unknown(format!("it took effect, but the reply does not encode: {error}")),
+        }
+    }
+
+    /// The outcome of an order that has no answer.
+    pub(crate) fn failed(effect: Effect, reason: String) -> Self {
+        match effect {
+            Effect::NotTaken => Self::NotTaken(reason),
+            Effect::Overloaded => Self::Overloaded(reason),
+            Effect::Refused => Self::Refused(reason),
+            _ => Self::Unknown(reason),
+        }
+    }
+
+    /// The encoded answer, or what the outcome means for the caller.
+    pub(crate) fn into_result(self) -> Result<Vec<u8>, crate::WriteError> {
+        use crate::WriteError as Error;
+        Err(match self {
+            Self::Done(answer) => return Ok(answer),
+            Self::NotTaken(reason) => Error::NotWritten { reason },
+            Self::Overloaded(reason) => Error::Overloaded { reason },
+            Self::Refused(reason) => Error::Refused { reason },
+            Self::Unknown(reason) => Error::OutcomeUnknown { reason },
+            Self::NotInSession(SessionError::ReplyDropped) => Error::ReplyDropped,
+            Self::NotInSession(error) => Error::SessionOver { reason: error.to_string() },
+            Self::NoSessions(reason) => Error::NoSessions { reason },
+        })
+    }
+}
+
+/// The log id of the new membership, or the outcome if the change has failed.
+pub(crate) fn changed<C: NodeTypeConfig, E>(
+    result: Result<Result<LogId<u64>, ChangeMembershipError<C>>, E>,
+    within: Duration,
+) -> Result<LogId<u64>, Outcome> {
+    let Ok(result) = result else {
+        return Err(Outcome::Unknown(format!(
+            "the change of the members has begun and is not finished within {}; the status of the leader shows how \
+             far it is",
+            HumanTime(within)
+        )));
+    };
+    result.map_err(|error| match error {
+        ChangeMembershipError::NotLeader(_)
+        | ChangeMembershipError::Refused(
+            ChangeRefused::InProgress { .. } | ChangeRefused::Transferring { .. },
+        ) => Outcome::NotTaken(error.to_string()),
+        ChangeMembershipError::Refused(ChangeRefused::LeadershipLost) | ChangeMembershipError::Fatal(_) => {
+            Outcome::Unknown(error.to_string())
+        }
+        ChangeMembershipError::Refused(_) => Outcome::Refused(error.to_string()),
+        // After an error of a newer kind, the change may still take effect.
+        _ => Outcome::Unknown(error.to_string()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_never_takes_more_than_the_room_it_is_given() {
+        let largest = Address { to: u64::MAX, cluster_id: ClusterId(u128::MAX), within_ms: u64::MAX };
+        assert!(postcard::to_stdvec(&largest).unwrap().len() <= MAX_ADDRESS_BYTES);
+    }
+}

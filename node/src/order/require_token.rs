@@ -1,0 +1,73 @@
+//! The leader's part in requiring the token: it first checks that every member has it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft_core::{ChangeMembershipError, Raft};
+use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused, HumanTime, Member, Replica};
+use openraft_network_http::HttpNetwork;
+
+use super::message::{Outcome, changed};
+use super::whois;
+use crate::host::Host;
+use crate::parts::NodeTypeConfig;
+
+pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
+
+/// Carries out [`Order::SetTokenRequired`] on the leader `raft`, in about `within`.
+pub(crate) async fn carry_out<C: NodeTypeConfig>(
+    raft: &Raft<C>,
+    host: &Host<C>,
+    required: bool,
+    within: Duration,
+) -> Outcome {
+    let (begun, me) = (host.env.now(), raft.replica().node_id);
+    let stored = raft.metrics().borrow().membership.clone();
+    if required {
+        let network = match host.open().as_ref().map(|open| open.token_network.clone()) {
+            Some(Ok(network)) => network,
+            Some(Err(reason)) => return Outcome::Refused(not_shown(&[format!("node {me}: {reason}")])),
+            None => return Outcome::NotTaken("the node has ended".to_owned()),
+        };
+        let others = stored.membership.nodes().iter().filter(|(id, _)| **id != me);
+        let patience = whois::WITHIN.min(within / 2);
+        let asked: Vec<_> =
+            others.map(|(id, member)| objection(host, &network, *id, member, patience)).collect();
+        let objections: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+        if !objections.is_empty() {
+            return Outcome::Refused(not_shown(&objections));
+        }
+    }
+    // A node that has joined meanwhile was not asked.
+    let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
+    let left = within.saturating_sub(host.env.now().since(begun));
+    match host.env.timeout(left, raft.set_token_required(required, unchanged)).await {
+        Ok(Err(ChangeMembershipError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
+            Outcome::NotTaken(changed.to_string())
+        }
+        result => changed(result, within).map_or_else(|outcome| outcome, |_| Outcome::done(&())),
+    }
+}
+
+/// Why the member `id` has not shown that it sends the token of this node; `None` if it has.
+async fn objection<C: NodeTypeConfig>(
+    host: &Host<C>,
+    network: &HttpNetwork<C>,
+    id: u64,
+    member: &Member<u64, BasicNode>,
+    within: Duration,
+) -> Option<String> {
+    let reason = match host.env.timeout(within, network.compare_token(id, &member.node)).await {
+        Ok(Ok(Some(found))) if found == (Replica { node_id: id, store_id: member.store_id }) => return None,
+        Ok(Ok(Some(found))) => format!("{found} is at its address"),
+        Ok(Ok(None)) => EARLIER_RELEASE.to_owned(),
+        // It names the node.
+        Ok(Err(error)) => return Some(error.to_string()),
+        Err(_) => format!("it has not answered within {}", HumanTime(within)),
+    };
+    Some(format!("node {id}: {reason}"))
+}
+
+pub(crate) fn not_shown(objections: &[String]) -> String {
+    format!("not every member has shown the token: {}", objections.join("; "))
+}

@@ -1,0 +1,77 @@
+//! How a node follows the setting: its server demands the token, or it stops because it has none.
+
+use std::sync::atomic::Ordering;
+
+use openraft_core::{Fatal, Raft};
+use openraft_network_http::RaftSlot;
+
+use crate::host::Phase;
+use crate::parts::NodeTypeConfig;
+use crate::raft_node::RaftNode;
+
+/// Makes the server hand out no data without the token while the membership in force requires it, whether or not that names this
+/// node. A node that joins has the whole state before it learns of its admission.
+pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) {
+    let metrics = raft.metrics();
+    slot.demand_token_for_data(move || metrics.borrow().membership.membership.requires_token());
+}
+
+/// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with the node.
+pub(crate) fn demand_when_required<C: NodeTypeConfig>(
+    node: &RaftNode<C>,
+    slot: RaftSlot<C>,
+) -> impl Future<Output = ()> + Send + use<C> {
+    let (raft, token) = (node.raft().clone(), node.host().token.clone());
+    let draining = node.host().reached(Phase::Draining);
+    let mut demanded = node.requires_token();
+    slot.demand_token(demanded);
+    let following = async move {
+        loop {
+            let plan_changed = token.versions.plan_changed();
+            tokio::select! {
+                biased;
+                changed = raft.wait_for_event(|metrics| token.is_demanded(&raft, metrics) != demanded) => match changed {
+                    Ok(()) => demanded = !demanded,
+                    Err(_) => return,
+                },
+                () = plan_changed => continue,
+            }
+            slot.demand_token(demanded);
+            let id = raft.replica().node_id;
+            tracing::info!(
+                id,
+                "other nodes {} the token",
+                if demanded { "now need" } else { "no longer need" }
+            );
+        }
+    };
+    async move {
+        tokio::select! {
+            biased;
+            () = draining => {}
+            () = following => {}
+        }
+    }
+}
+
+/// Stops `node`, which has no token, if it learns that it needs one. It may have been restarted without the token before the entry
+/// reached it. The future ends with the node.
+pub(crate) fn stop_when_required<C: NodeTypeConfig>(
+    node: &RaftNode<C>,
+) -> impl Future<Output = ()> + Send + use<C> {
+    let (raft, token, weak) = (node.raft().clone(), node.host().token.clone(), node.downgrade());
+    let closing = node.host().reached(Phase::Closing);
+    async move {
+        let needed = tokio::select! {
+            biased;
+            () = closing => false,
+            needed = raft.wait_for_event(|metrics| token.is_stated(&raft, metrics)) => needed.is_ok(),
+        };
+        if needed && let Some(node) = weak.upgrade() {
+            tracing::error!(id = raft.replica().node_id, "{}", Fatal::NoToken);
+            token.has_stopped_the_node.store(true, Ordering::Relaxed);
+            // The result is the error above.
+            let _ = node.shutdown().await;
+        }
+    }
+}
