@@ -1,7 +1,7 @@
 //! The bytes of a backup: a line that names the format, a line of JSON ([`Head`]), the content of a snapshot, and a line with
 //! the SHA-256 of all that. The head states the length, so that a part is known as a part.
 
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,13 +25,13 @@ const MAX_HEAD_BYTES: u64 = 16 << 10;
 
 /// What a backup says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Head {
-    pub(super) cluster: String,
-    pub(super) cluster_version: u16,
+pub(crate) struct Head {
+    pub(crate) cluster: String,
+    pub(crate) cluster_version: u16,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) requires_token: bool,
-    pub(super) last_log_id: LogId<u64>,
-    pub(super) bytes: u64,
+    pub(crate) requires_token: bool,
+    pub(crate) last_log_id: LogId<u64>,
+    pub(crate) bytes: u64,
 }
 
 /// A backup's bytes, in pieces.
@@ -63,12 +63,12 @@ pub(super) fn encoded(
     begin.chain(rest).boxed()
 }
 
-fn first_lines(head: &Head) -> String {
+pub(crate) fn first_lines(head: &Head) -> String {
     let head = serde_json::to_string(head).expect("names and numbers are JSON");
     format!("{FIRST_LINE}{head}\n")
 }
 
-fn last_line(hasher: Sha256) -> String {
+pub(crate) fn last_line(hasher: Sha256) -> String {
     let hex: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{CHECKSUM}{hex}\n")
 }
@@ -77,7 +77,7 @@ fn last_line(hasher: Sha256) -> String {
 ///
 /// # Errors
 /// If it cannot be read, or `content` fails.
-pub(super) fn read(
+pub(crate) fn read(
     mut input: impl BufRead,
     content: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<Result<Head, String>> {
@@ -132,32 +132,4 @@ pub(super) fn read(
     } else {
         Err("it is damaged: its checksum does not match. Copy it again, or take an earlier one".to_owned())
     })
-}
-
-/// For `fuzzing`: a whole backup, decoded and written again.
-pub(crate) fn decode(input: &[u8]) -> Result<Vec<u8>, String> {
-    let mut content = Vec::new();
-    let head = read(input, &mut |piece| content.write_all(piece)).map_err(|error| error.to_string())??;
-    Ok(file_of(&head, &content))
-}
-
-/// For `fuzzing`: backups that this release writes.
-pub(crate) fn samples() -> Vec<Vec<u8>> {
-    let sample = |cluster: &str, content: &[u8]| {
-        let head = Head {
-            cluster: cluster.to_owned(),
-            cluster_version: ClusterVersion::NEWEST.0,
-            requires_token: content.is_empty(),
-            last_log_id: LogId::new(4, 3, u64::MAX),
-            bytes: content.len() as u64,
-        };
-        file_of(&head, content)
-    };
-    vec![sample("shop", b"some state"), sample("a\n\"b\"", b"")]
-}
-
-fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
-    let first = first_lines(head);
-    let hasher = Sha256::new().chain_update(&first).chain_update(content);
-    [first.as_bytes(), content, last_line(hasher).as_bytes()].concat()
 }

@@ -1,15 +1,17 @@
 //! This crate's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 
 use openraft_adapters::fuzzing::{Cut, Decoder, SERDE_BASE_BYTES, Types};
 use openraft_adapters::{RaftTypeConfig, codec};
 use openraft_client::App;
-use openraft_engine::{BasicNode, ClusterId, LogId, MembershipChange, NewNode, StoreId};
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, LogId, MembershipChange, NewNode, StoreId};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::app::pipe::CHUNK_BYTES;
-use crate::backup::format;
+use crate::backup::format::{Head, first_lines, last_line, read};
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
 use crate::order::message::{Address, Order, Outcome, removal};
@@ -25,14 +27,42 @@ pub const DECODERS: &[Decoder] = &[
 
 const BACKUP: Decoder = Decoder {
     name: "backup",
-    decode: format::decode,
-    seeds: format::samples,
+    decode: backup,
+    seeds: backup_seeds,
     guarded: true,
     cut: Cut::Refused,
     // It reads in pieces of this size.
     memory_base: 2 * CHUNK_BYTES as u64 + SERDE_BASE_BYTES,
     memory_per_byte: 10,
 };
+
+/// A whole backup, decoded and written again.
+fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
+    let mut content = Vec::new();
+    let head = read(input, &mut |piece| content.write_all(piece)).map_err(|error| error.to_string())??;
+    Ok(file_of(&head, &content))
+}
+
+/// Backups that this release writes.
+fn backup_seeds() -> Vec<Vec<u8>> {
+    let sample = |cluster: &str, content: &[u8]| {
+        let head = Head {
+            cluster: cluster.to_owned(),
+            cluster_version: ClusterVersion::NEWEST.0,
+            requires_token: content.is_empty(),
+            last_log_id: LogId::new(4, 3, u64::MAX),
+            bytes: content.len() as u64,
+        };
+        file_of(&head, content)
+    };
+    vec![sample("shop", b"some state"), sample("a\n\"b\"", b"")]
+}
+
+fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
+    let first = first_lines(head);
+    let hasher = Sha256::new().chain_update(&first).chain_update(content);
+    [first.as_bytes(), content, last_line(hasher).as_bytes()].concat()
+}
 
 const ORDERS: Decoder = Decoder {
     name: "orders",

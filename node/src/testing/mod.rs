@@ -1,6 +1,7 @@
 //! Code that is there for tests, and to make their builds faster.
 
 pub mod compiled_once;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 #[cfg(test)]
 mod golden;
