@@ -222,7 +222,8 @@ impl Kept {
         let mut gap = None;
         for index in damaged {
             let has_it = |(_, other): &&(usize, &GroupExamination)| {
-                other.can_read(index) && other.log_id_at(index) == own.log_id_at(index)
+                // Not the id of the source's snapshot: a log that this has replaced has another entry there.
+                other.can_read(index) && other.in_log(index) == own.log_id_at(index)
             };
             match (sources.iter().find(has_it), fills.last_mut()) {
                 (Some((source, _)), Some((run, from))) if run.end == index && from == source => run.end += 1,

@@ -242,6 +242,14 @@ fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
 }
 
 #[test]
+fn damage_is_not_filled_from_a_replaced_log_although_its_snapshot_ends_with_that_entry() {
+    let (own, replaced) = (|| log(0, 20).damaged(15..16), || log(0, 20).next_term(10));
+    assert_eq!(fate(own(), Some(replaced().with_damaged_snapshot(15))), Fate::Kept(upto(14)));
+    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), purge: Some(id(1, 15)), ..upto(20) };
+    assert_eq!(fate(own(), Some(replaced().with_snapshot(15))), Fate::Kept(taken));
+}
+
+#[test]
 fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     let on = |store: &str, mut group: GroupExamination| {
         group.members[0].store_id = Some(store.to_owned());
