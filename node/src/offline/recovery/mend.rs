@@ -29,14 +29,14 @@ pub(super) async fn carry_out(plan: &Plan, store: &Store, sources: &[Store]) -> 
 }
 
 async fn mend(store: &Store, group: u64, kept: &Kept, sources: &[Store]) -> Result<(), StorageError> {
-    let Kept { snapshot, purge, fills, last, cut } = kept;
+    let Kept { replaced_from, snapshot, purge, fills, last, cut } = kept;
     if *snapshot == SnapshotStep::Keep && purge.is_none() && fills.is_empty() && cut.is_empty() {
         return Ok(());
     }
-    let (log, found) = (store.log(group), examine(store, group, None).await);
-    if found.replacing_snapshot().is_some() {
+    let log = store.log(group);
+    if let Some(since) = replaced_from {
         // This comes first, because only the snapshot shows that these entries do not count.
-        flushed(|io| log.truncate(found.end_of_log(), io)).await?;
+        flushed(|io| log.truncate(*since, io)).await?;
     }
     if *snapshot != SnapshotStep::Keep {
         store.snapshots(group).remove_all().await?;

@@ -37,6 +37,8 @@ pub(super) enum Fate {
 /// How a group gets a state without a gap.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Kept {
+    /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not count.
+    pub(super) replaced_from: Option<u64>,
     pub(super) snapshot: SnapshotStep,
     /// The snapshot covers damaged entries, so the log is purged up to here.
     pub(super) purge: Option<Id>,
@@ -238,7 +240,8 @@ impl Kept {
         let last = own.log_id_at(end.checked_sub(1)?)?;
         let covers_damage = own.damaged_entries.first().is_some_and(|damaged| damaged.start < first);
         let purge = covered.filter(|_| covers_damage);
-        Some(Self { snapshot, purge, fills, last, cut: end..own.reach().next_index() })
+        let replaced_from = own.replacing_snapshot().map(|_| own.end_of_log());
+        Some(Self { replaced_from, snapshot, purge, fills, last, cut: end..own.reach().next_index() })
     }
 }
 
@@ -275,7 +278,7 @@ impl GroupExamination {
     }
 
     /// The last entry of a snapshot, sound or damaged, to which the log does not lead.
-    pub(super) fn replacing_snapshot(&self) -> Option<Id> {
+    fn replacing_snapshot(&self) -> Option<Id> {
         self.snapshot.filter(|covered| {
             covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
         })
@@ -283,7 +286,7 @@ impl GroupExamination {
 
     /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ from the true one
     /// anywhere behind what it knew to be committed, and behind the entries of the snapshot's last leader.
-    pub(super) fn end_of_log(&self) -> u64 {
+    fn end_of_log(&self) -> u64 {
         let end = self.last_log_id.next_index();
         let Some(covered) = self.replacing_snapshot() else { return end };
         let of_that_leader = self.leader_starts.iter().position(|start| start.leader_id == covered.leader_id);

@@ -75,6 +75,7 @@ fn fate(own: GroupExamination, source: Option<GroupExamination>) -> Fate {
 /// A state up to `last` from a log up to 20, with nothing else done.
 fn upto(last: u64) -> Kept {
     Kept {
+        replaced_from: None,
         snapshot: SnapshotStep::Keep,
         purge: None,
         fills: Vec::new(),
@@ -225,19 +226,23 @@ fn groups_in_which_the_node_was_still_catching_up_are_named() {
 #[test]
 fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_later() {
     let replaced = || log(0, 20).next_term(10).with_snapshot(15);
-    assert_eq!(fate(replaced(), None), Fate::Kept(Kept { cut: 16..16, ..upto(15) }));
+    assert_eq!(fate(replaced(), None), Fate::Kept(Kept { replaced_from: Some(10), cut: 16..16, ..upto(15) }));
     assert_eq!(compare([replaced()], [log(0, 17)]).best, Some(1));
 }
 
 #[test]
 fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
     let replaced = || log(0, 20).next_term(10).with_damaged_snapshot(15);
-    let cut = |last| Fate::Kept(Kept { snapshot: SnapshotStep::Remove, cut: last + 1..16, ..upto(last) });
+    let cut = |last| {
+        let (replaced_from, snapshot) = (Some(last + 1), SnapshotStep::Remove);
+        Fate::Kept(Kept { replaced_from, snapshot, cut: last + 1..16, ..upto(last) })
+    };
     assert_eq!(fate(replaced(), None), cut(9), "the entries of term 2 were never committed");
     let of_another_leader =
         GroupExamination { snapshot: Some(id(3, 15)), committed: Some(id(1, 4)), ..replaced() };
     assert_eq!(fate(of_another_leader, None), cut(4));
-    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
+    let taken =
+        Kept { replaced_from: Some(10), snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
     assert_eq!(fate(replaced(), Some(log(0, 15).with_snapshot(15))), Fate::Kept(taken));
 }
 
