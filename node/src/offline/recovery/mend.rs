@@ -13,8 +13,8 @@ use crate::parts::GROUP;
 
 /// Leaves each group of `store` with a state that has no gap, or removes it.
 pub(super) async fn carry_out(plan: &Plan, store: &Store, sources: &[Store]) -> Result<(), StorageError> {
-    if plan.gives_up() && !store.is_recovering() {
-        // If the recovery ends early, the node must not count in its old cluster with a log that was cut.
+    if plan.sets_back() && !store.is_recovering() {
+        // If the recovery ends early, the node must not count in its old cluster with fewer entries than it has acknowledged.
         let log = store.log(GROUP);
         let vote = log.log_state().await?.vote.vote;
         flushed(|io| log.save_vote(SavedVote::set_back(vote), io)).await?;

@@ -104,6 +104,13 @@ impl Plan {
         })
     }
 
+    /// Whether the directory has less than it had, for ever or at some step of the plan. If a snapshot has replaced a log, only
+    /// that snapshot has its last entries, and they are missing from its removal until the copy of another one is complete.
+    pub(super) fn sets_back(&self) -> bool {
+        let removes_only_copy = |fate: &Fate| matches!(fate, Fate::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
+        self.gives_up() || self.groups.values().any(removes_only_copy)
+    }
+
     /// The directories from which something is taken.
     pub(super) fn used_sources(&self) -> Vec<PathBuf> {
         let is_used = |source| {

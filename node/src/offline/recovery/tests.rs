@@ -255,6 +255,21 @@ fn damage_is_not_filled_from_a_replaced_log_although_its_snapshot_ends_with_that
 }
 
 #[test]
+fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_removed() {
+    let source = dir("b", [log(0, 20).with_snapshot(15)]);
+    for (own, gives_up, sets_back) in [
+        (log(0, 20).next_term(10).with_damaged_snapshot(15), false, true),
+        (log(0, 8).with_damaged_snapshot(15), false, true),
+        (log(0, 20).next_term(10).with_snapshot(15), false, false),
+        (log(0, 20).with_damaged_snapshot(15).purged(15), false, false),
+        (log(0, 30).damaged(25..26), true, true),
+    ] {
+        let plan = Plan::of(&dir("a", [own.clone()]), &[&source]);
+        assert_eq!((plan.gives_up(), plan.sets_back()), (gives_up, sets_back), "{own:?}");
+    }
+}
+
+#[test]
 fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     let on = |store: &str, mut group: GroupExamination| {
         group.members[0].store_id = Some(store.to_owned());
