@@ -136,7 +136,7 @@ impl Plan {
         }
         for (group, fate) in &self.groups {
             let steps = match fate {
-                Fate::Kept(kept) => self.describe_steps(kept),
+                Fate::Kept(kept) => self.describe_steps(*group, kept),
                 Fate::Empty => {
                     vec!["it is left out, because this node has received nothing of it".to_owned()]
                 }
@@ -147,7 +147,7 @@ impl Plan {
         said
     }
 
-    fn describe_steps(&self, Kept { snapshot, purge, fills, cut, .. }: &Kept) -> Vec<String> {
+    fn describe_steps(&self, group: u64, Kept { snapshot, purge, fills, cut, .. }: &Kept) -> Vec<String> {
         let mut said = Vec::new();
         match snapshot {
             SnapshotStep::Keep => {}
@@ -169,7 +169,14 @@ impl Plan {
             ));
         }
         if !cut.is_empty() {
-            said.push(format!("the log is cut off at its damage, and loses {}", entries(cut)));
+            let settings = match group {
+                GROUP => {
+                    ". If they raised the version of the cluster or made it require the token, that is lost too: repeat \
+                     `raftctl raise-version` and `raftctl require-token`"
+                }
+                _ => "",
+            };
+            said.push(format!("the log is cut off at its damage, and loses {}{settings}", entries(cut)));
         }
         said
     }

@@ -99,6 +99,13 @@ fn a_log_is_cut_at_the_first_damaged_entry_that_nobody_has() {
 }
 
 #[test]
+fn a_cut_in_the_group_0_says_that_settings_of_the_cluster_may_be_lost() {
+    let changes = Plan::of(&dir("a", [log(0, 20).damaged(5..6), log(7, 20).damaged(5..6)]), &[]).describe();
+    let names_settings: Vec<_> = changes.iter().map(|change| change.contains("require-token")).collect();
+    assert_eq!(names_settings, [true, false], "{changes:?}");
+}
+
+#[test]
 fn damage_is_not_filled_from_another_term_group_or_cluster() {
     let own = || log(0, 20).damaged(5..6);
     assert_eq!(fate(own(), Some(log(0, 20).next_term(5))), Fate::Kept(upto(4)));
