@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use openraft_engine::{LogId, LogIdOptionExt};
+use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
 use crate::observe::report::MemberStatus;
 use crate::offline::examination::Examination;
@@ -235,15 +235,17 @@ impl Kept {
         let mut fills: Vec<(Range<u64>, usize)> = Vec::new();
         let damaged =
             own.damaged_entries.iter().flat_map(|damaged| damaged.start.max(first)..damaged.end.min(end));
+        let own_log = own.log_ids();
+        // Not the ids of their snapshots: a log that a snapshot has replaced has other entries.
+        let logs: Vec<_> = sources.iter().map(|(source, other)| (source, other, other.log_ids())).collect();
         let mut gap = None;
         for index in damaged {
-            let has_it = |(_, other): &&(usize, &GroupExamination)| {
-                // Not the id of the source's snapshot: a log that this has replaced has another entry there.
-                other.can_read(index) && other.in_log(index) == own.log_id_at(index)
-            };
-            match (sources.iter().find(has_it), fills.last_mut()) {
-                (Some((source, _)), Some((run, from))) if run.end == index && from == source => run.end += 1,
-                (Some((source, _)), _) => fills.push((index..index + 1, *source)),
+            let found = logs
+                .iter()
+                .find(|(_, other, log)| other.can_read(index) && log.get(index) == own_log.get(index));
+            match (found.map(|(source, ..)| **source), fills.last_mut()) {
+                (Some(source), Some((run, from))) if run.end == index && *from == source => run.end += 1,
+                (Some(source), _) => fills.push((index..index + 1, source)),
                 (None, _) => {
                     gap = Some(index);
                     break;
@@ -293,9 +295,8 @@ impl GroupExamination {
 
     /// The last entry of a snapshot, sound or damaged, to which the log does not lead.
     fn replacing_snapshot(&self) -> Option<Id> {
-        self.snapshot.filter(|covered| {
-            covered.index >= self.purged.next_index() && self.in_log(covered.index) != Some(*covered)
-        })
+        self.snapshot
+            .filter(|covered| covered.index >= self.purged.next_index() && !self.log_ids().holds(covered))
     }
 
     /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ from the true one
@@ -305,14 +306,12 @@ impl GroupExamination {
         let Some(covered) = self.replacing_snapshot() else { return end };
         let of_that_leader = self.leader_starts.iter().position(|start| start.leader_id == covered.leader_id);
         let agrees = of_that_leader.map(|at| self.leader_starts.get(at + 1).map_or(end, |next| next.index));
-        let committed = self.committed.filter(|hint| self.in_log(hint.index) == Some(*hint));
+        let committed = self.committed.filter(|hint| self.log_ids().holds(hint));
         committed.max(self.purged).next_index().max(agrees.unwrap_or(0)).min(covered.index)
     }
 
-    fn in_log(&self, index: u64) -> Option<Id> {
-        let starts = self.leader_starts.partition_point(|start| start.index <= index);
-        let start = self.leader_starts[..starts].last()?;
-        (index < self.last_log_id.next_index()).then_some(Id { index, ..*start })
+    fn log_ids(&self) -> LogIds<u64> {
+        LogIds::new(self.purged, self.leader_starts.clone(), self.last_log_id)
     }
 
     /// The last entry that can be read, in the log or as a part of the snapshot.
@@ -329,11 +328,7 @@ impl GroupExamination {
 
     /// The log id at `index`, if the log has it, or the snapshot or the purged entries end there.
     pub(super) fn log_id_at(&self, index: u64) -> Option<Id> {
-        [self.snapshot, self.purged]
-            .into_iter()
-            .flatten()
-            .find(|id| id.index == index)
-            .or_else(|| self.in_log(index))
+        self.snapshot.filter(|covered| covered.index == index).or_else(|| self.log_ids().get(index))
     }
 
     pub(super) fn holds(&self, id: Id) -> bool {
