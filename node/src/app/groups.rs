@@ -16,11 +16,6 @@ use crate::builder::check;
 use crate::observe::group_info::GroupInfo;
 use crate::raft_node::RaftNode;
 
-/// Why a node without a directory cannot keep the data of a replica that it drops.
-#[cfg(any(feature = "sled", feature = "routes"))]
-pub(crate) const DISCARDS_ITSELF: &str =
-    "this node has stores of its own: its program must call MultiRaft::discard";
-
 /// The states of the groups, as long as their replicas run.
 pub(crate) struct States<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
 

@@ -8,7 +8,7 @@
 
 use std::any::Any;
 use std::fmt::{Debug, Display};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,10 +21,9 @@ use openraft_adapters::{
 };
 use openraft_client::App;
 use openraft_engine::ClusterVersion;
-use tokio::task::JoinHandle;
 
-use super::pipe;
 use super::shared::SharedApp;
+use super::snapshots::{self, CheckContent, WriteContent};
 use super::types::NodeTypes;
 
 pub(crate) struct AppMachine<A: App> {
@@ -76,17 +75,6 @@ impl<A: App> AppMachine<A> {
 /// Applies one entry, and returns its result if it has one.
 type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
 
-fn remedy(id: &str) -> String {
-    format!(
-        "restoring snapshot {id:?}: App::restore must read what App::snapshot wrote, also what an earlier version of the \
-         program wrote; run that version, or fix restore"
-    )
-}
-
-fn unrestorable() -> &'static str {
-    "reading back the snapshot that was just written, which App::restore must do before the log may be purged for it,"
-}
-
 /// Calls `App::apply`.
 fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Command) -> A::Reply {
     let applied = catch_unwind(AssertUnwindSafe(|| state.apply(log_id, command)));
@@ -131,43 +119,8 @@ async fn read<A: App>(
     snapshot: &Snapshot<NodeTypes<A>>,
 ) -> Result<(ClientSessions<NodeTypes<A>>, A), StorageError> {
     let Snapshot { meta, source } = snapshot;
-    let (chunks, mut reader) = pipe::reader();
     let version = meta.membership.membership.version();
-    let restoring = tokio::task::spawn_blocking(move || decode(version, &mut reader));
-    let mut offset = 0;
-    let mut failed = None;
-    while offset < source.len() {
-        let piece = match source.read_at(offset, pipe::CHUNK_BYTES).await {
-            Ok(piece) if !piece.is_empty() => piece,
-            Ok(_) => {
-                let ends = format!("its content ends at byte {offset} of {}", source.len());
-                failed = Some(StorageError::message(remedy(&meta.snapshot_id), ends));
-                break;
-            }
-            Err(error) => {
-                failed = Some(error);
-                break;
-            }
-        };
-        offset += piece.len() as u64;
-        if chunks.send(Ok(piece)).await.is_err() {
-            // `restore` has returned before the end of the content. Its result is read below.
-            break;
-        }
-    }
-    if failed.is_some() {
-        // Let `restore` fail too, so that it does not take the first part of the content for all of it. Sending fails
-        // if it has already returned.
-        let _ = chunks.send(Err(io::Error::other("the snapshot cannot be read to its end"))).await;
-    }
-    drop(chunks);
-    let restored = restoring.await;
-    match (failed, restored) {
-        (Some(error), _) => Err(error),
-        (None, Ok(Ok(restored))) => Ok(restored),
-        (None, Ok(Err(error))) => Err(StorageError::new(remedy(&meta.snapshot_id), &error)),
-        (None, Err(panic)) => Err(StorageError::new(remedy(&meta.snapshot_id), &panic)),
-    }
+    snapshots::load(&meta.snapshot_id, &**source, move |input| decode(version, input)).await
 }
 
 #[async_trait]
@@ -249,13 +202,6 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 }
 
-/// Runs `work` on a thread that may block. It is in a box, because tokio's code would otherwise be compiled again for every
-/// application.
-fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> JoinHandle<io::Result<()>> {
-    let work: Box<dyn FnOnce() -> io::Result<()> + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work)
-}
-
 /// Writes a snapshot from a copy of the state. Meanwhile, the state machine continues to apply entries.
 struct Builder<A: App> {
     view: A,
@@ -270,37 +216,15 @@ impl<A: App> SnapshotBuilder<NodeTypes<A>> for Builder<A> {
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
         let Self { view, sessions, meta, snapshots, read_back } = *self;
         let version = meta.membership.membership.version();
-        let (mut out, mut chunks) = pipe::writer();
-        let writing = blocking(move || {
+        let write: WriteContent = Box::new(move |out| {
             out.write_all(&sessions.encode(version))?;
-            view.snapshot(&mut out)?;
-            out.flush()
+            view.snapshot(out)
         });
         // Test that the snapshot can be restored, before it becomes the current one and the log is purged.
-        let reading = (!read_back.load(Ordering::Relaxed)).then(|| {
-            let (chunks, mut reader) = pipe::reader();
-            (chunks, blocking(move || check::<A>(version, &mut reader)))
-        });
-        let (mut writer, mut offset) = (snapshots.writer(&meta), 0);
-        while let Some(chunk) = chunks.recv().await {
-            if let Some((chunks, _)) = &reading {
-                // Sending fails if `restore` has already returned. Its result is read below.
-                let _ = chunks.send(Ok(chunk.clone())).await;
-            }
-            let length = chunk.len() as u64;
-            writer.write_at(offset, chunk).await?;
-            offset += length;
-        }
-        let action = || format!("writing snapshot {:?}", meta.snapshot_id);
-        let written = writing.await.map_err(|panic| StorageError::new(action(), &panic))?;
-        written.map_err(|error| StorageError::new(action(), &error))?;
-        if let Some((chunks, reading)) = reading {
-            drop(chunks);
-            let restored = reading.await.map_err(|panic| StorageError::new(unrestorable(), &panic))?;
-            restored.map_err(|error| StorageError::new(unrestorable(), &error))?;
-            read_back.store(true, Ordering::Relaxed);
-        }
-        writer.finish().await?;
+        let test: CheckContent = Box::new(move |input| check::<A>(version, input));
+        let test = (!read_back.load(Ordering::Relaxed)).then_some(test);
+        snapshots::store(&meta.snapshot_id, write, test, snapshots.writer(&meta)).await?;
+        read_back.store(true, Ordering::Relaxed);
         Ok(meta)
     }
 }

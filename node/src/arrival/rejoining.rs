@@ -9,14 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft_adapters::IdentityStore;
-use openraft_core::join::Joining;
 use openraft_engine::{BasicNode, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::waiting::Waiting;
-use crate::parts::NodeTypeConfig;
+use crate::erased::bootstrap::{AnyBootstrap, AnyJoining};
 
 /// The file of the note, and its name until it is complete. The store leaves both alone.
 const NOTE_FILE: &str = "rejoin";
@@ -55,12 +53,8 @@ impl Note {
     }
 
     /// How the node at `me` follows this note.
-    pub(crate) fn joining<C: NodeTypeConfig>(
-        self,
-        identity: Arc<dyn IdentityStore<C>>,
-        me: BasicNode,
-    ) -> Joining<C> {
-        Joining::new(identity, me, self.members.into_iter().map(BasicNode::new).collect(), self.promote)
+    pub(crate) fn joining(self, bootstrap: &dyn AnyBootstrap, me: BasicNode) -> Box<dyn AnyJoining> {
+        bootstrap.joining(me, self.members.into_iter().map(BasicNode::new).collect(), self.promote)
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {

@@ -5,23 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::FutureExt;
-use openraft_adapters::{Env, Identity, IdentityStore};
-use openraft_core::formation::{self, Formation};
-use openraft_core::join::{JoinError, Joining};
-use openraft_core::{Raft, RaftMetrics};
+use openraft_adapters::{Env, Identity};
+use openraft_core::formation;
+use openraft_core::join::JoinError;
 use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
-use openraft_multi::{MultiRaft, Standing};
-use openraft_network_http::HttpNetwork;
+use openraft_multi::Standing;
 use tokio::sync::watch;
 
 use super::rejoining::{Note, Rejoining};
 use super::versions::Versions;
 use super::versions::forming::AskVersions;
 use super::waiting::Waiting;
+use crate::erased::bootstrap::{AnyBootstrap, AnyJoining, AnyTokenNetwork};
+use crate::erased::groups::AnyGroups;
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
 use crate::order::forward::Forwarder;
+use crate::order::message::VoterCheck;
 use crate::order::whois::Found;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
 
 /// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
@@ -31,44 +32,42 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
 const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How a node with an empty directory becomes a member.
-pub(crate) enum Arrival<C: NodeTypeConfig> {
+pub(crate) enum Arrival {
     /// It forms a cluster with the other listed nodes.
     Forming,
     /// Of one that exists.
-    Joining(Joining<C>),
+    Joining(Box<dyn AnyJoining>),
 }
 
 /// What arriving works with.
-pub(crate) struct Surroundings<C: NodeTypeConfig> {
-    pub(crate) raft: Raft<C>,
-    pub(crate) formation: Arc<Formation<C>>,
-    pub(crate) network: Arc<dyn NodeNetwork<C>>,
+pub(crate) struct Surroundings {
+    pub(crate) raft: Arc<dyn AnyRaft>,
+    pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) env: Env,
-    pub(crate) identity: Arc<dyn IdentityStore<C>>,
     /// Where the others find this node.
     pub(crate) me: BasicNode,
     /// The addresses of other nodes that the operator has given.
     pub(crate) given: Vec<BasicNode>,
     pub(crate) forwarder: Forwarder,
-    pub(crate) groups: Option<MultiRaft<C>>,
+    pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) rejoining: Arc<Rejoining>,
-    pub(crate) versions: Arc<Versions<C>>,
+    pub(crate) versions: Arc<Versions>,
     /// Whether the nodes use the library's network, so that `forwarder` can ask them for their versions.
     pub(crate) over_http: bool,
     /// The network that sends this node's token to its peers, if there is one.
-    pub(crate) token_network: Option<HttpNetwork<C>>,
+    pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
 }
 
-impl<C: NodeTypeConfig> Surroundings<C> {
+impl Surroundings {
     /// The node's standing before [`arrive`](Self::arrive) begins.
     pub(crate) fn standing(&self) -> Standing {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
     }
 
     /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the node ends.
-    pub(crate) async fn arrive(self, arrival: Arrival<C>, standing: watch::Sender<Standing>) {
+    pub(crate) async fn arrive(self, arrival: Arrival, standing: watch::Sender<Standing>) {
         let work = async {
-            tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&self.raft))
+            tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&*self.raft))
         };
         tokio::select! {
             biased;
@@ -78,13 +77,13 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
     }
 
-    async fn become_member(&self, arrival: Arrival<C>, standing: &watch::Sender<Standing>) {
+    async fn become_member(&self, arrival: Arrival, standing: &watch::Sender<Standing>) {
         if !self.raft.is_initialized() {
             let arrived = self.form_or_join(arrival, standing).await;
             standing.send_replace(Standing::Member);
             if matches!(arrived, Arrival::Forming) {
                 // `follow` ends only with the node.
-                self.formation.follow(&self.raft).await;
+                self.bootstrap.follow().await;
                 return;
             }
         }
@@ -95,11 +94,11 @@ impl<C: NodeTypeConfig> Surroundings<C> {
                 groups.tell_address().await;
             }
         };
-        tokio::join!(self.formation.follow(&self.raft), addresses, self.forget_note());
+        tokio::join!(self.bootstrap.follow(), addresses, self.forget_note());
     }
 
     /// Returns how the node has become a member. If it is told to join again meanwhile, it does that instead.
-    async fn form_or_join(&self, mut arrival: Arrival<C>, standing: &watch::Sender<Standing>) -> Arrival<C> {
+    async fn form_or_join(&self, mut arrival: Arrival, standing: &watch::Sender<Standing>) -> Arrival {
         let mut told = self.rejoining.told.subscribe();
         loop {
             let note = tokio::select! {
@@ -109,7 +108,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
                 note = self.until_removed(), if matches!(arrival, Arrival::Forming) => Some(note),
             };
             if let Some(note) = note {
-                let joining = note.joining(self.identity.clone(), self.me.clone());
+                let joining = note.joining(&*self.bootstrap, self.me.clone());
                 self.rejoining.waiting.send_replace(Some(Waiting::Joining(joining.waiting())));
                 standing.send_replace(Standing::Arriving);
                 arrival = Arrival::Joining(joining);
@@ -118,10 +117,10 @@ impl<C: NodeTypeConfig> Surroundings<C> {
     }
 
     /// Does not return if the node is refused permanently.
-    async fn arrive_by(&self, arrival: &Arrival<C>, standing: &watch::Sender<Standing>) {
+    async fn arrive_by(&self, arrival: &Arrival, standing: &watch::Sender<Standing>) {
         let arrived = match arrival {
             Arrival::Forming => self.form().await,
-            Arrival::Joining(joining) => self.join(joining).await,
+            Arrival::Joining(joining) => self.join(&**joining).await,
         };
         if let Err(reason) = arrived {
             tracing::error!(%reason, "the node cannot become a member of its cluster");
@@ -138,7 +137,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         }
         let id = self.raft.replica().node_id;
         let ours =
-            formation::cluster_id(&self.identity.identity().cluster_name, self.formation.list()).to_string();
+            formation::cluster_id(&self.bootstrap.identity().cluster_name, self.bootstrap.list()).to_string();
         loop {
             self.env.sleep(REMOVED_PAUSE).await;
             for listed in &self.given {
@@ -172,11 +171,11 @@ impl<C: NodeTypeConfig> Surroundings<C> {
     /// membership from before the admission would look like one after a removal.
     async fn forget_note(&self) {
         let me = self.raft.replica();
-        let is_admitted = |m: &RaftMetrics<C>| {
+        let is_admitted = |m: &Metrics| {
             let member = m.membership.membership.nodes().get(&me.node_id);
             member.is_some_and(|member| member.store_id == me.store_id && Some(member.admitted) <= m.applied)
         };
-        if self.rejoining.is_possible() && self.raft.metrics().wait_for(is_admitted).await.is_ok() {
+        if self.rejoining.is_possible() && self.raft.wait_for(is_admitted).await.is_some() {
             self.rejoining.forget(me.store_id).await;
         }
     }
@@ -184,8 +183,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
     /// Sends this node's address to the cluster, if the membership has another one.
     async fn keep_address(&self) {
         let id = self.raft.replica().node_id;
-        let metrics = self.raft.metrics();
-        let Some(known) = self.outdated(&metrics.borrow()) else { return };
+        let Some(known) = self.outdated(&self.raft.metrics()) else { return };
         tracing::info!(
             id, known = %known.node, now = %self.me,
             "the node has moved: its cluster knows it at another address, and is told the new one"
@@ -193,18 +191,17 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         let mut refused = None;
         loop {
             let others: BTreeSet<BasicNode> = {
-                let metrics = metrics.borrow();
+                let metrics = self.raft.metrics();
                 let members =
                     metrics.membership.membership.nodes().iter().filter(|(member, _)| **member != id);
                 let found = members.map(|(_, member)| member.node.clone()).chain(self.given.iter().cloned());
                 found.filter(|node| *node != known.node && *node != self.me).collect()
             };
-            let mut up_to_date = metrics.clone();
             tokio::select! {
                 biased;
                 // The change may arrive in the log first, for example if an operator has made it.
-                () = up_to_date.wait_for(|metrics| self.outdated(metrics).is_none()).map(drop) => return,
-                () = self.tell_as_leader(metrics.clone()) => {}
+                _ = self.raft.wait_for(|metrics| self.outdated(metrics).is_none()) => return,
+                () = self.tell_as_leader() => {}
                 told = self.tell(known.promote, others.into_iter().collect()) => match told {
                     Ok(_) => {}
                     Err(error) => {
@@ -222,7 +219,7 @@ impl<C: NodeTypeConfig> Surroundings<C> {
     }
 
     /// This node's record in the membership, if it has an old address.
-    fn outdated(&self, metrics: &RaftMetrics<C>) -> Option<Member<u64, BasicNode>> {
+    fn outdated(&self, metrics: &Metrics) -> Option<Member<u64, BasicNode>> {
         let membership = &metrics.membership.membership;
         let me = self.raft.replica();
         let known = membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me))?;
@@ -234,14 +231,14 @@ impl<C: NodeTypeConfig> Surroundings<C> {
         if others.is_empty() {
             return std::future::pending().await;
         }
-        let joining = Joining::new(self.identity.clone(), self.me.clone(), others, promote);
-        joining.join(&*self.network, &self.env).await
+        let joining = self.bootstrap.joining(self.me.clone(), others, promote);
+        joining.join(&self.env).await
     }
 
     /// Waits until this node leads, and then writes its own address into the membership.
-    async fn tell_as_leader(&self, mut metrics: watch::Receiver<RaftMetrics<C>>) {
+    async fn tell_as_leader(&self) {
         let me = self.raft.replica();
-        if metrics.wait_for(|m| m.current_leader == Some(m.id)).await.is_err() {
+        if self.raft.wait_for(Metrics::leads).await.is_none() {
             return std::future::pending().await;
         }
         match self.forwarder.whois(&self.me.addr).await {
@@ -251,42 +248,41 @@ impl<C: NodeTypeConfig> Surroundings<C> {
                     id = me.node_id, address = %self.me,
                     "this node leads, and cannot reach itself at its new address; another leader will check it"
                 );
-                let _ = metrics.wait_for(|m| m.current_leader != Some(m.id)).await;
+                self.raft.wait_for(|m| !m.leads()).await;
                 return;
             }
         }
         let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, self.me.clone())]));
-        if let Err(error) = self.raft.change_membership(change).await {
+        if let Err(error) = self.raft.change_membership(change, Vec::new(), VoterCheck::Ask).await {
             tracing::debug!(id = me.node_id, %error, "the new address is not in the membership yet");
         }
     }
 
     async fn form(&self) -> Result<(), String> {
-        let Identity { replica, cluster_name, .. } = self.identity.identity();
-        let network = AskVersions {
-            network: self.network.clone(),
+        let Identity { replica, cluster_name, .. } = self.bootstrap.identity();
+        let network = Arc::new(AskVersions {
+            bootstrap: self.bootstrap.clone(),
             forwarder: self.over_http.then(|| self.forwarder.clone()),
             token_network: self.token_network.clone(),
             versions: self.versions.clone(),
             store_id: replica.store_id,
-            cluster_id: formation::cluster_id(&cluster_name, self.formation.list()),
-            others: self.formation.list().len().saturating_sub(1),
+            cluster_id: formation::cluster_id(&cluster_name, self.bootstrap.list()),
+            others: self.bootstrap.list().len().saturating_sub(1),
             known: Mutex::default(),
-        };
-        let nodes = self.formation.form(&network, &self.env).await;
+        });
+        let nodes = self.bootstrap.form(network.clone(), &self.env).await;
         let nodes = nodes.map_err(|error| format!("no cluster can be formed: {error}"))?;
         if network.others == 0 {
             network.settle().await;
         }
-        let initialized = self.formation.initialize(&self.raft, nodes).await;
+        let initialized = self.bootstrap.initialize(nodes).await;
         initialized.map_err(|error| format!("the cluster cannot be initialised: {error}"))
     }
 
-    async fn join(&self, joining: &Joining<C>) -> Result<(), String> {
-        joining.join(&*self.network, &self.env).await.map_err(|error| error.to_string())?;
-        // Wait for the membership, which comes with the leader's log. An error means that the node has ended.
-        let mut metrics = self.raft.metrics();
-        let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
+    async fn join(&self, joining: &dyn AnyJoining) -> Result<(), String> {
+        joining.join(&self.env).await.map_err(|error| error.to_string())?;
+        // Wait for the membership, which comes with the leader's log. This also returns if the node ends.
+        self.raft.wait_for(|m| !m.membership.membership.is_empty()).await;
         Ok(())
     }
 }

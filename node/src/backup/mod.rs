@@ -106,7 +106,7 @@ impl Backup {
     /// If it cannot be read, is no backup, is only a part of one, or a newer release wrote it.
     pub async fn open(file: impl AsRef<Path>) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
-        blocking(move || Self::read(file, &mut |_| Ok(()))).await
+        on_disk(move || Self::read(file, &mut |_| Ok(()))).await
     }
 
     /// Like [`open`](Self::open), and passes the snapshot to `content` in pieces. Blocks.
@@ -130,7 +130,7 @@ impl Backup {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
     tokio::task::spawn_blocking(work)

@@ -9,7 +9,7 @@ use openraft_engine::{BasicNode, Membership, StoredMembership};
 use openraft_storage_sled::{SledOptions, SledStore, SnapshotWriter};
 
 use super::target::Target;
-use super::{Backup, BackupError, blocking};
+use super::{Backup, BackupError, on_disk};
 use crate::builder::check;
 use crate::offline::any_types::AnyTypes;
 use crate::parts::GROUP;
@@ -44,10 +44,10 @@ impl Backup {
             return Err(self.refused("it is read twice, so it must be a file: save it in one first"));
         }
         let dir = dir.as_ref().to_owned();
-        let target = blocking(move || Target::prepare(&dir)).await?;
+        let target = on_disk(move || Target::prepare(&dir)).await?;
         let options = SledOptions::new(id, name.unwrap_or(&self.cluster));
         let built = self.build(&target.unfinished(), options, BasicNode::new(address)).await;
-        blocking(move || {
+        on_disk(move || {
             let done = built.and_then(|()| target.finish());
             if done.is_err() {
                 target.abandon();
@@ -60,7 +60,7 @@ impl Backup {
     /// Creates a store in `dir` with the snapshot, and with what makes a cluster of its node. Closes it again.
     async fn build(&self, dir: &Path, options: SledOptions<u64>, node: BasicNode) -> Result<(), BackupError> {
         let dir = dir.to_owned();
-        let store = blocking(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
+        let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
         let replica = store.identity().replica;
         let member = [(replica.node_id, replica.store_id, node.clone())];
         let membership = Membership::new_initial(member)
@@ -81,7 +81,7 @@ impl Backup {
     async fn copy_to(&self, mut writer: SnapshotWriter<AnyTypes>) -> Result<(), BackupError> {
         let (pieces, mut content) = tokio::sync::mpsc::channel(PIECES_AHEAD);
         let file = self.file.clone();
-        let reading = blocking(move || {
+        let reading = on_disk(move || {
             Self::read(file, &mut |piece| {
                 pieces.blocking_send(Bytes::copy_from_slice(piece)).map_err(io::Error::other)
             })

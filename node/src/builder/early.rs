@@ -1,23 +1,19 @@
 //! Answers on the node's port while its start waits for the snapshot of another member: the node is live and not ready, and says why.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::{self, BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
 use openraft_adapters::{
-    FormReply, FormRequest, FormationServer, IdentityStore, JoinReply, JoinRequest, JoinServer,
+    FormReply, FormRequest, FormationServer, Identity, JoinReply, JoinRequest, JoinServer,
 };
 use openraft_client::api::{Code, STATUS_PATH};
 use openraft_engine::{BasicNode, ClusterVersion};
-use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::sync::watch;
-use tower_service::Service;
 
 use crate::http::access::probes::Probe;
 use crate::http::access::{Admitted, Gate};
@@ -28,7 +24,6 @@ use crate::parts::NodeTypeConfig;
 const STARTING: &str = "it is starting, and waits for a snapshot";
 
 /// The answers to clients.
-#[derive(Clone)]
 pub(super) struct Early {
     pub(super) gate: Arc<Gate>,
     /// Why the node cannot restore its own state; empty as long as it can.
@@ -38,33 +33,31 @@ pub(super) struct Early {
 }
 
 impl Early {
-    /// Begins to serve once there is a cause, and never returns. In an ordinary start, connections wait in the listener.
-    pub(super) async fn serve<C: NodeTypeConfig>(
-        mut self,
-        listeners: Listeners,
-        identity: Arc<dyn IdentityStore<C>>,
-        limits: ServerLimits,
-        tls: Option<Tls>,
-    ) -> Infallible {
-        if self.cause.wait_for(|cause| !cause.is_empty()).await.is_ok() {
-            let known = identity.identity();
-            self.status = NodeStatus {
-                id: known.replica.node_id,
-                pid: std::process::id(),
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                known_version: Some(ClusterVersion::NEWEST.0),
-                role: "starting".to_owned(),
-                cluster: known.cluster_name,
-                cluster_id: known.cluster_id.map(|id| id.to_string()),
-                store_id: known.replica.store_id.to_string(),
-                ..self.status
-            };
-            let (formation, join) = (Arc::new(NotYet), Arc::new(NotYet));
-            let raft = RaftSlot::default();
-            let parts = ServerParts { identity, raft, formation, join, app: self, limits };
-            openraft_network_http::serve_on(listeners, parts, tls, future::pending()).await;
-        }
-        future::pending().await
+    /// Takes the rest of the status from the identity of the node.
+    pub(super) fn of_node(mut self, known: Identity<u64>) -> Self {
+        self.status = NodeStatus {
+            id: known.replica.node_id,
+            pid: std::process::id(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            known_version: Some(ClusterVersion::NEWEST.0),
+            role: "starting".to_owned(),
+            cluster: known.cluster_name,
+            cluster_id: known.cluster_id.map(|id| id.to_string()),
+            store_id: known.replica.store_id.to_string(),
+            ..self.status
+        };
+        self
+    }
+
+    pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<Full<Bytes>>> {
+        let answer = match self.gate.admit(&request) {
+            // Every role may read the status.
+            Ok(Admitted::Caller(_)) => self.answer(request.method(), request.uri().path()),
+            Ok(Admitted::Probe(probe)) => probe.answer(false),
+            Err(denied) => denied.answer(),
+        };
+        let gate = self.gate.clone();
+        async move { gate.read_rest(request.into_body()).map(|()| answer).await }.boxed()
     }
 
     fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
@@ -83,29 +76,8 @@ impl Early {
     }
 }
 
-impl Service<Request<Incoming>> for Early {
-    type Response = Response<Full<Bytes>>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let answer = match self.gate.admit(&request) {
-            // Every role may read the status.
-            Ok(Admitted::Caller(_)) => self.answer(request.method(), request.uri().path()),
-            Ok(Admitted::Probe(probe)) => probe.answer(false),
-            Err(denied) => denied.answer(),
-        };
-        let gate = self.gate.clone();
-        async move { gate.read_rest(request.into_body()).map(|()| Ok(answer)).await }.boxed()
-    }
-}
-
 /// The answers to nodes that want to form or join a cluster. Both ask again.
-struct NotYet;
+pub(super) struct NotYet;
 
 #[async_trait]
 impl<C: NodeTypeConfig> FormationServer<C> for NotYet {

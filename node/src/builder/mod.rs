@@ -1,16 +1,19 @@
 //! `NodeBuilder`: describes a node, and starts it.
 //!
-//! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` starts the node, after `check`
-//! has validated the `settings`.
+//! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the steps of
+//! the start that need the application's types, and `starting` the others. `check` validates the `settings`.
 
+mod bind;
 pub(crate) mod check;
 mod early;
 mod network;
 pub(crate) mod of_app;
 mod of_parts;
 pub(crate) mod parts;
+mod port;
 mod settings;
 mod start;
+mod starting;
 mod storage;
 
 use std::sync::Arc;
@@ -29,13 +32,14 @@ use crate::parts::{NodeNetwork, NodeTypeConfig};
 /// Describes a node and starts it. Made by [`Node::builder`](crate::Node::builder), [`Node::builder_on`](crate::Node::builder_on) or [`RaftNode::builder`](crate::RaftNode::builder); `M` is what
 /// the state machine comes from.
 pub struct NodeBuilder<C: NodeTypeConfig, M> {
-    settings: Settings<C>,
+    settings: Settings,
+    network: Option<Arc<dyn NodeNetwork<C>>>,
     machine: M,
 }
 
 impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     fn new(machine: M) -> Self {
-        Self { settings: Settings::new(), machine }
+        Self { settings: Settings::new(), network: None, machine }
     }
 
     /// The nodes that form the cluster, `(id, "host:port")`, this one among them: the same list on every node. It is
@@ -113,7 +117,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// [`RaftNode::raft`](crate::RaftNode::raft), [`RaftNode::formation_server`](crate::RaftNode::formation_server) and [`RaftNode::join_server`](crate::RaftNode::join_server). Orders for the leader and the
     /// admin routes still use HTTP, at the node's address.
     pub fn network(mut self, network: impl NodeNetwork<C>) -> Self {
-        self.settings.network = Some(Arc::new(network));
+        self.network = Some(Arc::new(network));
         self
     }
 

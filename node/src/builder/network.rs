@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft_adapters::{IdentityStore, RaftNetworkFactory};
 use openraft_engine::BasicNode;
-use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet};
+use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet, Traffic, Troubles};
 
 use super::settings::Settings;
 use crate::parts::{NodeNetwork, NodeTypeConfig};
@@ -18,55 +18,79 @@ pub(super) struct Network<C: NodeTypeConfig> {
     pub(super) http: Option<HttpNetwork<C>>,
     /// Connects only to the address that it is given. It is for checking that a node answers there.
     pub(super) strict: Arc<dyn RaftNetworkFactory<C>>,
-    /// For requests that are no messages of Raft.
-    pub(super) dialer: Dialer,
-    pub(super) transfers: SnapshotTransfers,
+    dialer: Dialer,
+    transfers: SnapshotTransfers,
     /// Where the server finds the replicas.
     pub(super) slot: RaftSlot<C>,
 }
 
-impl<C: NodeTypeConfig> Settings<C> {
-    /// Opens no connection yet. A node in `list` is also looked for at the address that it has there.
-    pub(super) fn network(
-        &self,
+/// What the host needs of a [`Network`].
+pub(super) struct AnyNetwork {
+    /// Whether it is the library's network, and not one of the application.
+    pub(super) is_http: bool,
+    /// For requests that are no messages of Raft.
+    pub(super) dialer: Dialer,
+    pub(super) transfers: SnapshotTransfers,
+    pub(super) troubles: Option<Troubles<u64>>,
+    pub(super) traffic: Traffic<u64>,
+    pub(super) with_token: TokenNetwork,
+}
+
+impl<C: NodeTypeConfig> Network<C> {
+    /// Opens no connection yet. `own` is the network of the application, if it has one. A node in `list` is also looked for at the
+    /// address that it has there.
+    pub(super) fn new(
+        settings: &Settings,
+        own: Option<Arc<dyn NodeNetwork<C>>>,
         identity: &Arc<dyn IdentityStore<C>>,
         list: &BTreeMap<u64, BasicNode>,
-    ) -> Network<C> {
-        let transfers = SnapshotTransfers::new(self.snapshots.clone());
-        let (dialer, slot) = (self.http(identity).dialer(), RaftSlot::with_transfers(transfers.clone()));
-        if let Some(token) = &self.token {
+    ) -> Self {
+        let transfers = SnapshotTransfers::new(settings.snapshots.clone());
+        let (dialer, slot) =
+            (over_http(settings, identity).dialer(), RaftSlot::with_transfers(transfers.clone()));
+        if let Some(token) = &settings.token {
             slot.set_tokens(TokenSet::clone(token));
         }
-        if let Some(own) = &self.network {
+        if let Some(own) = own {
             slot.sends_no_token();
-            return Network { peers: own.clone(), http: None, strict: own.clone(), dialer, transfers, slot };
+            return Self { peers: own.clone(), http: None, strict: own, dialer, transfers, slot };
         }
         // With one dialer, a slow name is looked up once for all connections.
-        let http = self.http(identity).with_dialer(dialer.clone()).with_transfers(transfers.clone());
+        let http =
+            over_http(settings, identity).with_dialer(dialer.clone()).with_transfers(transfers.clone());
         http.look_also_at(list);
-        let strict = Arc::new(self.http(identity).with_dialer(dialer.clone()));
-        Network { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
+        let strict = Arc::new(over_http(settings, identity).with_dialer(dialer.clone()));
+        Self { peers: Arc::new(http.clone()), http: Some(http), strict, dialer, transfers, slot }
     }
 
-    /// The part of `network` that sends the token.
-    pub(super) fn token_network(&self, network: &Network<C>) -> TokenNetwork<C> {
-        self.token
-            .as_ref()
-            .ok_or("it has no token: start it with the token of the cluster (--token-file)")?;
-        network.http.clone().ok_or("it has a network of its application, which does not send the token")
+    pub(super) fn erased(&self, settings: &Settings) -> AnyNetwork {
+        let http = self.http.as_ref();
+        let with_token: TokenNetwork = match (&settings.token, http) {
+            (None, _) => Err("it has no token: start it with the token of the cluster (--token-file)"),
+            (Some(_), None) => Err("it has a network of its application, which does not send the token"),
+            (Some(_), Some(http)) => Ok(Arc::new(http.clone())),
+        };
+        AnyNetwork {
+            is_http: http.is_some(),
+            dialer: self.dialer.clone(),
+            transfers: self.transfers.clone(),
+            troubles: http.map(HttpNetwork::troubles),
+            traffic: http.map(HttpNetwork::traffic).unwrap_or_default(),
+            with_token,
+        }
     }
+}
 
-    fn http(&self, identity: &Arc<dyn IdentityStore<C>>) -> HttpNetwork<C> {
-        let mut network = HttpNetwork::new(identity.clone(), self.options.clone());
-        if let Some(tls) = &self.tls {
-            network = network.with_tls(tls.clone());
-        }
-        if let Some(token) = &self.token {
-            network = network.with_tokens(TokenSet::clone(token));
-        }
-        if let Some(resolver) = &self.resolver {
-            network = network.with_resolver(resolver.clone());
-        }
-        network
+fn over_http<C: NodeTypeConfig>(settings: &Settings, identity: &Arc<dyn IdentityStore<C>>) -> HttpNetwork<C> {
+    let mut network = HttpNetwork::new(identity.clone(), settings.options.clone());
+    if let Some(tls) = &settings.tls {
+        network = network.with_tls(tls.clone());
     }
+    if let Some(token) = &settings.token {
+        network = network.with_tokens(TokenSet::clone(token));
+    }
+    if let Some(resolver) = &settings.resolver {
+        network = network.with_resolver(resolver.clone());
+    }
+    network
 }

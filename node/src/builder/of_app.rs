@@ -15,6 +15,7 @@ use openraft_storage_sled::SledOptions;
 use serde_json::{Map, Value};
 
 use super::parts::{GroupParts, OfParts};
+use super::start::start;
 use super::storage::{Storage, Store};
 use crate::app::groups::States;
 use crate::app::machine::AppMachine;
@@ -27,6 +28,8 @@ use crate::error::StartError;
 use crate::http::clients;
 #[cfg(feature = "routes")]
 use crate::http::routes::Make;
+#[cfg(feature = "routes")]
+use crate::raft_node::RaftNode;
 
 /// The state machine is an [`App`], on sled or on an author's own store.
 pub struct OfApp<A: App> {
@@ -146,9 +149,9 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     }
 
     #[cfg(feature = "routes")]
-    fn make(&self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Make<NodeTypes<A>> {
+    fn make(&self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Make {
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
-        Box::new(move |node| routes(Node::of(node.clone(), state, states)))
+        Box::new(move |node| routes(Node::of(RaftNode::of(node.clone()), state, states)))
     }
 
     /// Lets every [`Client`](crate::Client) that reaches the node's port write commands and read from the application, unless the
@@ -160,7 +163,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         A::Answer: serde::Serialize,
     {
         let state = self.machine.state.clone();
-        self.settings.routes.clients = Some(Box::new(move |node| clients::router(node, state)));
+        self.settings.routes.clients = Some(Box::new(move |node| clients::router(node, Arc::new(state))));
         self
     }
 
@@ -195,7 +198,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Directory { options, .. } => options.node_id,
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
-        let node = self.settings.start(id, self.machine, async |app: OfApp<A>| {
+        let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
             let Store { identity, log, snapshots, groups, disk, dir } = app.place.open().await?;
             let state_machine = Box::new(AppMachine::new(app.state, snapshots));
             let groups = groups.map(|store| GroupParts { store, state_machines: app.states.machines() });

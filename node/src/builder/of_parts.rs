@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 
 use super::NodeBuilder;
 use super::parts::{GroupParts, OfParts};
+use super::start::start;
 use crate::error::StartError;
 use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
@@ -59,7 +60,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     /// `routes_for` adds routes that need another one.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
-        self.settings.routes.application = Some(Box::new(|node| routes(node.clone())));
+        self.settings.routes.application = Some(Box::new(|node| routes(RaftNode::of(node.clone()))));
         self
     }
 
@@ -72,7 +73,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         role: Role,
         routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static,
     ) -> Self {
-        self.settings.routes.by_role.push((role, Box::new(|node| routes(node.clone()))));
+        self.settings.routes.by_role.push((role, Box::new(|node| routes(RaftNode::of(node.clone())))));
         self
     }
 
@@ -92,6 +93,6 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     /// See [`StartError`]. Nothing is left running.
     pub async fn start(self) -> Result<RaftNode<C>, StartError> {
         let id = self.machine.identity.identity().replica.node_id;
-        self.settings.start(id, self.machine, async |parts| Ok(parts)).await
+        start(self.settings, self.network, id, self.machine, async |parts| Ok(parts)).await
     }
 }

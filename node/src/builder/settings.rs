@@ -1,4 +1,4 @@
-//! The settings of a node that do not depend on its state machine.
+//! The settings of a node that do not depend on the application's types.
 
 use std::sync::Arc;
 
@@ -14,13 +14,12 @@ use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
 use crate::observe::report::Details;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;
 
-/// What does not depend on the state machine. The methods of [`NodeBuilder`](crate::NodeBuilder) explain the fields.
-pub(super) struct Settings<C: NodeTypeConfig> {
+/// The methods of [`NodeBuilder`](crate::NodeBuilder) explain the fields.
+pub(super) struct Settings {
     pub(super) listen: Option<String>,
     pub(super) listener: Option<TcpListener>,
     /// Further addresses, each with the highest role that it serves.
@@ -31,7 +30,6 @@ pub(super) struct Settings<C: NodeTypeConfig> {
     pub(super) promote: bool,
     pub(super) condition: Option<Condition>,
     pub(super) config: Config,
-    pub(super) network: Option<Arc<dyn NodeNetwork<C>>>,
     pub(super) options: HttpOptions,
     pub(super) limits: ServerLimits,
     pub(super) tls: Option<Tls>,
@@ -41,13 +39,13 @@ pub(super) struct Settings<C: NodeTypeConfig> {
     pub(super) snapshots: SnapshotLimits,
     pub(super) env: Option<Env>,
     #[cfg(feature = "routes")]
-    pub(super) routes: Routes<C>,
+    pub(super) routes: Routes,
     pub(super) details: Details,
     pub(super) probes: ProbePaths,
     pub(super) trusted_origins: Vec<String>,
 }
 
-impl<C: NodeTypeConfig> Settings<C> {
+impl Settings {
     pub(super) fn new() -> Self {
         Self {
             listen: None,
@@ -59,7 +57,6 @@ impl<C: NodeTypeConfig> Settings<C> {
             promote: true,
             condition: None,
             config: Config::default(),
-            network: None,
             options: HttpOptions::default(),
             limits: ServerLimits::default(),
             tls: None,
@@ -69,7 +66,7 @@ impl<C: NodeTypeConfig> Settings<C> {
             snapshots: SnapshotLimits::default(),
             env: None,
             #[cfg(feature = "routes")]
-            routes: Routes::new(),
+            routes: Routes::default(),
             details: Arc::new(Map::new),
             probes: ProbePaths::default(),
             trusted_origins: Vec::new(),

@@ -1,7 +1,7 @@
 //! The task that dials the leaders, asks the other voters for their dials, and hands over.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -17,10 +17,9 @@ use super::knowledge::{Dial, Dials, Heard};
 use super::report::Report;
 use super::ties::{Led, Ties};
 use crate::host::Phase;
+use crate::host::replica::Replica;
 use crate::members::sets::named;
 use crate::order::forward::Forwarder;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::{RaftNode, WeakNode};
 
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const CALM: Duration = Duration::from_secs(3);
@@ -34,30 +33,26 @@ const IN_A_ROUND: usize = 512;
 /// How long a node that shuts down waits for its dials. A closed port is known much sooner.
 const LAST_DIALS_WITHIN: Duration = Duration::from_millis(500);
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The nodes to which this node or another voter has failed to connect, and has not connected since. A program that moves
-    /// leaders should give them no group: writes might not reach them, and they would hand it over again.
-    ///
-    /// Only leaders are dialled regularly, so a node that is down may be missing. With a
-    /// [network of its own](crate::NodeBuilder::network), a node dials nobody, and this is empty.
-    pub fn undialled_nodes(&self) -> BTreeSet<u64> {
-        self.host().dials.lock().undialled()
+impl Replica {
+    /// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
+    pub(crate) fn undialled_nodes(&self) -> BTreeSet<u64> {
+        self.host.dials.lock().undialled()
     }
 
     pub(crate) fn dial_report(&self) -> Report {
-        let (id, cluster_id) = (self.replica().node_id, self.replica.cluster_id());
-        let known = self.host().dials.lock();
-        Report { id, cluster_id, dials: known.dials(self.host().env.now()), round: known.round }
+        let (id, cluster_id) = (self.raft.replica().node_id, self.cluster_id());
+        let known = self.host.dials.lock();
+        Report { id, cluster_id, dials: known.dials(self.host.env.now()), round: known.round }
     }
 
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
-    pub(crate) fn start_dialling(&self) {
-        let host = self.host();
+    pub(crate) fn start_dialling(self: &Arc<Self>) {
+        let host = &*self.host;
         let dials = host.dials.clone();
         dials.lock().dials_others = true;
-        self.raft().avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
+        self.raft.avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
         let rounds = Rounds {
-            me: self.replica().node_id,
+            me: self.raft.replica().node_id,
             env: host.env.clone(),
             forwarder: host.forwarder.clone(),
             dials: host.dials.clone(),
@@ -65,7 +60,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             ties: Ties::default(),
             transfers: Transfers::default(),
         };
-        let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(self.downgrade()).boxed());
+        let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(Arc::downgrade(self)).boxed());
         host.env.spawn("dials", async move {
             tokio::select! {
                 biased;
@@ -78,9 +73,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Dials the other voters before this node hands over at its shutdown. One that shuts down too still answers on its open
     /// connections, and would get a leadership that nobody can reach.
     pub(crate) async fn dial_successors(&self) {
-        let host = self.host();
+        let host = &*self.host;
         let is_dialling = host.dials.lock().dials_others;
-        let Some(cluster_id) = self.replica.cluster_id().filter(|_| is_dialling) else { return };
+        let Some(cluster_id) = self.cluster_id().filter(|_| is_dialling) else { return };
         let mut ties = Ties::default();
         ties.update(self);
         let dial = async |id: u64, address: String| {
@@ -108,7 +103,7 @@ struct Rounds {
 
 impl Rounds {
     /// Returns when the node has ended.
-    async fn run<C: NodeTypeConfig>(mut self, weak: WeakNode<C>) -> Option<()> {
+    async fn run(mut self, weak: Weak<Replica>) -> Option<()> {
         let mut next = self.env.now() + CALM;
         loop {
             self.env.sleep_until(next).await;
@@ -116,11 +111,11 @@ impl Rounds {
             let cluster_id = {
                 let node = weak.upgrade()?;
                 self.ties.update(&node);
-                node.replica.cluster_id()
+                node.cluster_id()
             };
             if let Some(cluster_id) = cluster_id {
                 self.dial_and_ask(cluster_id).await;
-                self.ties.update(&weak.upgrade()?);
+                self.ties.update(&*weak.upgrade()?);
                 let transfers = self.decide().into_iter();
                 let transfers = transfers
                     .map(|(group, to)| hand_over(weak.clone(), group, to).map(move |()| group).boxed());
@@ -223,16 +218,16 @@ impl Rounds {
     }
 }
 
-async fn hand_over<C: NodeTypeConfig>(node: WeakNode<C>, group: u64, to: u64) {
+async fn hand_over(node: Weak<Replica>, group: u64, to: u64) {
     let raft = node.upgrade().and_then(|node| match group {
-        0 => Some(node.raft().clone()),
-        _ => node.groups()?.group(group),
+        0 => Some(node.raft.clone()),
+        _ => Some(node.host.groups()?.replica(group)?.raft),
     });
     let Some(raft) = raft else { return };
     if let Err(error) = raft.transfer_leader(Some(to)).await {
         tracing::debug!(group, to, %error, "the leadership is not handed over");
         // The target may lead anyway, and cannot say so. A leader at rest would ask only after minutes.
-        let _ = raft.trigger().heartbeat().await;
+        let _ = raft.trigger_heartbeat().await;
     }
 }
 

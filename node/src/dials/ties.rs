@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_core::RaftMetrics;
 use openraft_engine::{LogId, Vote};
-use openraft_multi::GroupStatus;
 
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct Ties {
@@ -39,15 +37,15 @@ struct Revision {
     takes_part: bool,
 }
 
-fn takes_part<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+fn takes_part(metrics: &Metrics) -> bool {
     metrics.fatal.is_none() && !metrics.removed
 }
 
 impl Ties {
-    pub(super) fn update<C: NodeTypeConfig>(&mut self, node: &RaftNode<C>) {
-        let (groups, own) = (node.groups(), node.raft().metrics().borrow().clone());
+    pub(super) fn update(&mut self, node: &Replica) {
+        let own = node.raft.metrics();
         let revision = Some(Revision {
-            of_groups: groups.as_ref().map(|groups| groups.revision()),
+            of_groups: node.host.groups().map(|groups| groups.revision()),
             membership: own.membership.log_id,
             vote: own.vote,
             leader: own.current_leader,
@@ -58,10 +56,8 @@ impl Ties {
         }
         *self = Self { revision, ..Self::default() };
         self.add(0, &own);
-        for (group, status) in groups.map(|groups| groups.groups()).unwrap_or_default() {
-            if let GroupStatus::Running(replica) = status {
-                self.add(group, &replica.raft.metrics().borrow());
-            }
+        for (group, raft) in node.host.running_groups() {
+            self.add(group, &raft.metrics());
         }
         // A node that has moved tells the group 0 first.
         for (id, member) in own.membership.membership.nodes() {
@@ -71,7 +67,7 @@ impl Ties {
         }
     }
 
-    fn add<C: NodeTypeConfig>(&mut self, group: u64, metrics: &RaftMetrics<C>) {
+    fn add(&mut self, group: u64, metrics: &Metrics) {
         if !takes_part(metrics) {
             return;
         }
@@ -83,7 +79,7 @@ impl Ties {
                 self.leaders.extend(leads.then_some(*id));
             }
         }
-        if metrics.current_leader == Some(me) {
+        if metrics.leads() {
             let led = Led { group, term: metrics.vote.term };
             self.led.entry(membership.voters().to_vec()).or_default().push(led);
         }

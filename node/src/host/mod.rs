@@ -1,31 +1,36 @@
 //! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and its groups.
+//!
+//! A `replica` is a node's part in one group. The calls of [`RaftNode`](crate::RaftNode) are its methods, each in the file of its subject.
 
+#[cfg(feature = "sled")]
+pub(crate) mod discard;
 mod reads;
 pub(crate) mod replica;
 mod shutdown;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use openraft_adapters::{Env, FormationServer, IdentityStore, JoinServer, TaskHandle};
-use openraft_core::{Config, Fatal, LeadershipGuard};
+use openraft_adapters::{Env, TaskHandle};
+use openraft_core::{Config, Fatal};
 use openraft_engine::Timestamp;
-use openraft_multi::MultiRaft;
 use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
 use tokio::sync::{oneshot, watch};
 
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
 use crate::dials::knowledge::Dials;
+use crate::erased::bootstrap::AnyBootstrap;
+use crate::erased::groups::{AnyGroupStatus, AnyGroups};
+use crate::erased::raft::AnyRaft;
 use crate::http::access::Gate;
 use crate::http::bodies::room::Room;
 use crate::observe::counters::Counters;
 use crate::observe::report::DiskCounters;
 use crate::order::forward::Forwarder;
-use crate::parts::NodeTypeConfig;
 use crate::token::requirement::{Requirement, TokenNetwork};
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the group 0 does.
-pub(crate) struct Host<C: NodeTypeConfig> {
+pub(crate) struct Host {
     pub(crate) env: Env,
     pub(crate) config: Config,
     /// The address at which the other nodes reach this one.
@@ -52,14 +57,14 @@ pub(crate) struct Host<C: NodeTypeConfig> {
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: Room,
     pub(crate) rejoining: Arc<Rejoining>,
-    pub(crate) versions: Arc<Versions<C>>,
+    pub(crate) versions: Arc<Versions>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// Whether the cluster requires the token.
-    pub(crate) token: Arc<Requirement<C>>,
+    pub(crate) token: Arc<Requirement>,
     pub(crate) phase: watch::Sender<Phase>,
     /// `None` after [`close`](Self::close).
-    pub(crate) open: Mutex<Option<Open<C>>>,
+    pub(crate) open: Mutex<Option<Open>>,
 }
 
 /// How far the node is in ending.
@@ -74,16 +79,14 @@ pub(crate) enum Phase {
 
 /// The values that use the store. A shutdown drops them, so the directory may be opened again even if there are still handles to
 /// the node.
-pub(crate) struct Open<C: NodeTypeConfig> {
-    pub(crate) identity: Arc<dyn IdentityStore<C>>,
-    pub(crate) formation: Arc<dyn FormationServer<C>>,
-    pub(crate) join: Arc<dyn JoinServer<C>>,
+pub(crate) struct Open {
+    pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) arriving: TaskHandle,
     /// Counts the changes of the leader.
-    pub(crate) _leaders: LeadershipGuard<C>,
+    pub(crate) _leaders: Box<dyn Send>,
     /// `None` if the node can have only its own group.
-    pub(crate) groups: Option<MultiRaft<C>>,
-    pub(crate) token_network: TokenNetwork<C>,
+    pub(crate) groups: Option<Arc<dyn AnyGroups>>,
+    pub(crate) token_network: TokenNetwork,
     pub(crate) server: Option<ServerTask>,
 }
 
@@ -93,7 +96,7 @@ pub(crate) struct ServerTask {
     pub(crate) ended: oneshot::Receiver<()>,
 }
 
-impl<C: NodeTypeConfig> Drop for Open<C> {
+impl Drop for Open {
     fn drop(&mut self) {
         self.arriving.abort();
         if let Some(server) = &self.server {
@@ -102,8 +105,8 @@ impl<C: NodeTypeConfig> Drop for Open<C> {
     }
 }
 
-impl<C: NodeTypeConfig> Host<C> {
-    pub(crate) fn open(&self) -> MutexGuard<'_, Option<Open<C>>> {
+impl Host {
+    pub(crate) fn open(&self) -> MutexGuard<'_, Option<Open>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,12 +116,26 @@ impl<C: NodeTypeConfig> Host<C> {
     }
 
     /// Completes when the node is in `phase` or further.
-    pub(crate) fn reached(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<C> {
+    pub(crate) fn reached(&self, phase: Phase) -> impl Future<Output = ()> + Send + use<> {
         let mut present = self.phase.subscribe();
         async move {
             // An error means that the host was dropped, which comes after all phases.
             let _ = present.wait_for(|present| *present >= phase).await;
         }
+    }
+
+    /// Runs `work` on a task of its own, so that it is finished even if the caller gives up. `None` if that task has ended early.
+    pub(crate) async fn detached<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (tell, told) = oneshot::channel();
+        self.env.spawn(name, async move {
+            // The caller may have given up.
+            let _ = tell.send(work.await);
+        });
+        told.await.ok()
     }
 
     /// Ends the node's tasks, and lets go of its store and its groups.
@@ -130,8 +147,21 @@ impl<C: NodeTypeConfig> Host<C> {
     }
 
     /// `None` if the node was shut down, or can have only its own group.
-    pub(crate) fn groups(&self) -> Option<MultiRaft<C>> {
+    pub(crate) fn groups(&self) -> Option<Arc<dyn AnyGroups>> {
         self.open().as_ref().and_then(|open| open.groups.clone())
+    }
+
+    /// The groups besides the group 0, in ascending order.
+    pub(crate) fn group_statuses(&self) -> Vec<(u64, AnyGroupStatus)> {
+        self.groups().map(|groups| groups.groups()).unwrap_or_default()
+    }
+
+    /// Those of them whose replicas run.
+    pub(crate) fn running_groups(&self) -> impl Iterator<Item = (u64, Arc<dyn AnyRaft>)> + use<> {
+        self.group_statuses().into_iter().filter_map(|(group, status)| match status {
+            AnyGroupStatus::Running(replica) => Some((group, replica.raft)),
+            _ => None,
+        })
     }
 
     /// Why the node has stopped, if a core gives `fatal` as the reason.
@@ -145,3 +175,8 @@ impl<C: NodeTypeConfig> Host<C> {
         replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken))
     }
 }
+
+/// Why a node without a directory cannot keep the data of a replica that it drops.
+#[cfg(any(feature = "sled", feature = "routes"))]
+pub(crate) const DISCARDS_ITSELF: &str =
+    "this node has stores of its own: its program must call MultiRaft::discard";

@@ -1,21 +1,25 @@
 //! `Replica`: a node's part in one group, whether that is the group 0 or another one.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
-use openraft_core::Raft;
+use bytes::Bytes;
+use hyper::body::Body;
 use openraft_engine::{BasicNode, ClusterId};
-use openraft_multi::{GroupReplica, Standing};
+use openraft_multi::Standing;
 use tokio::sync::watch;
 
 use super::Host;
 use crate::arrival::waiting::Waiting;
+use crate::erased::groups::AnyGroupReplica;
+use crate::erased::raft::AnyRaft;
+use crate::http::bodies::{self, BodyError};
 use crate::observe::report::Details;
-use crate::parts::NodeTypeConfig;
 
-pub(crate) struct Replica<C: NodeTypeConfig> {
-    pub(crate) host: Arc<Host<C>>,
-    pub(crate) raft: Raft<C>,
+pub(crate) struct Replica {
+    pub(crate) host: Arc<Host>,
+    pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) standing: watch::Receiver<Standing>,
     /// What the replica waited for when it was started; see [`waiting`](Self::waiting).
     pub(crate) arrival: Waiting,
@@ -38,7 +42,7 @@ pub(crate) struct OwnGroup {
     pub(crate) details: Details,
 }
 
-impl<C: NodeTypeConfig> Drop for Replica<C> {
+impl Drop for Replica {
     fn drop(&mut self) {
         if self.own().is_some() {
             self.host.close();
@@ -46,10 +50,10 @@ impl<C: NodeTypeConfig> Drop for Replica<C> {
     }
 }
 
-impl<C: NodeTypeConfig> Replica<C> {
+impl Replica {
     /// The replica of `group` on `host`, if one runs.
-    pub(crate) fn of_group(host: &Arc<Host<C>>, group: u64) -> Option<Self> {
-        let GroupReplica { raft, standing, waiting, .. } = host.groups()?.replica(group)?;
+    pub(crate) fn of_group(host: &Arc<Host>, group: u64) -> Option<Self> {
+        let AnyGroupReplica { raft, standing, waiting, .. } = host.groups()?.replica(group)?;
         let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
         Some(Self { host: host.clone(), raft, standing, arrival, of })
     }
@@ -76,11 +80,20 @@ impl<C: NodeTypeConfig> Replica<C> {
         rejoining.unwrap_or_else(|| self.arrival.clone())
     }
 
+    /// See [`RaftNode::read_body`](crate::RaftNode::read_body).
+    pub(crate) async fn read_body<B>(&self, body: B, limit: u64) -> Result<Bytes, BodyError>
+    where
+        B: Body<Data = Bytes, Error: Display> + Unpin,
+    {
+        let reserve = |bytes| Ok(Box::new(self.raft.reserve(bytes)?) as Box<dyn Send>);
+        bodies::read(body, limit, &self.host.env, &self.host.room_for_bodies, &reserve).await
+    }
+
     /// The id of the cluster, or of the group. `None` if the replica belongs to none yet, or the node was shut down.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         match self.group() {
             Some(group) => self.host.groups()?.replica(group)?.group_id,
-            None => self.host.open().as_ref()?.identity.identity().cluster_id,
+            None => self.host.open().as_ref()?.bootstrap.identity().cluster_id,
         }
     }
 }

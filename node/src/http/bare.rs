@@ -1,6 +1,7 @@
 //! What a build without routes for clients serves.
 
 use std::convert::Infallible;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -12,26 +13,20 @@ use openraft_client::api;
 use tower_service::Service;
 
 use super::answers::json;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::{RaftNode, WeakNode};
+use crate::host::replica::Replica;
 
 /// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
 /// address.
-pub(crate) struct Bare<C: NodeTypeConfig>(WeakNode<C>);
+#[derive(Clone)]
+pub(crate) struct Bare(Weak<Replica>);
 
-impl<C: NodeTypeConfig> Bare<C> {
-    pub(crate) fn new(node: &RaftNode<C>) -> Self {
-        Self(node.downgrade())
+impl Bare {
+    pub(crate) fn new(node: &Arc<Replica>) -> Self {
+        Self(Arc::downgrade(node))
     }
 }
 
-impl<C: NodeTypeConfig> Clone for Bare<C> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl<C: NodeTypeConfig> Service<Request<Incoming>> for Bare<C> {
+impl Service<Request<Incoming>> for Bare {
     type Response = Response<Full<Bytes>>;
     type Error = Infallible;
     type Future = future::Ready<Result<Self::Response, Infallible>>;

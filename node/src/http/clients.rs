@@ -1,12 +1,16 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the other side, and
 //! `docs/clients.md` describes them for other languages.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use bytes::Bytes;
 use openraft_adapters::ClientSession;
 use openraft_client::api::{LEADER_HEADER, POSTCARD};
 use openraft_client::shared::values;
@@ -15,45 +19,85 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::admin::error::{AdminError, AdminErrorCode};
+use super::admin::held::Held;
 use crate::app::shared::SharedApp;
 use crate::app::types::NodeTypes;
-use crate::raft_node::{RaftNode, WeakNode};
+use crate::host::replica::Replica;
 
-/// The node and its state. It does not keep the node alive.
-struct Served<A: App> {
-    node: WeakNode<NodeTypes<A>>,
-    state: SharedApp<A>,
+/// The part of these routes that knows the application's types. Both methods take a body, and return that of the answer.
+#[async_trait]
+pub(crate) trait ServedApp: Send + Sync {
+    async fn write(
+        &self,
+        node: &Replica,
+        form: Form,
+        session: Option<ClientSession>,
+        body: Bytes,
+    ) -> Result<Vec<u8>, AdminError>;
+
+    async fn read(
+        &self,
+        node: &Replica,
+        form: Form,
+        consistency: Consistency,
+        body: Bytes,
+    ) -> Result<Vec<u8>, AdminError>;
 }
 
-impl<A: App> Clone for Served<A> {
-    fn clone(&self) -> Self {
-        Self { node: self.node.clone(), state: self.state.clone() }
-    }
-}
-
-impl<A: App> Served<A> {
-    fn node(&self) -> Result<RaftNode<NodeTypes<A>>, AdminError> {
-        let gone = || AdminError::new(AdminErrorCode::Stopped, "the node has ended");
-        self.node.upgrade().ok_or_else(gone)
-    }
-}
-
-/// `/session`, `/write` and `/read`.
-pub(crate) fn router<A: App>(node: &RaftNode<NodeTypes<A>>, state: SharedApp<A>) -> Router
+#[async_trait]
+impl<A: App> ServedApp for SharedApp<A>
 where
     A::Query: DeserializeOwned,
     A::Answer: Serialize,
 {
+    async fn write(
+        &self,
+        node: &Replica,
+        form: Form,
+        session: Option<ClientSession>,
+        body: Bytes,
+    ) -> Result<Vec<u8>, AdminError> {
+        let command: A::Command = form.decode(&body)?;
+        drop(body);
+        let written =
+            node.write::<NodeTypes<A>>(session, command).await.map_err(|error| write_failed(node, error))?;
+        form.encode(&written.reply).map_err(|cause| {
+            let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
+            AdminError::new(AdminErrorCode::OutcomeUnknown, message)
+        })
+    }
+
+    async fn read(
+        &self,
+        node: &Replica,
+        form: Form,
+        consistency: Consistency,
+        body: Bytes,
+    ) -> Result<Vec<u8>, AdminError> {
+        let query: A::Query = form.decode(&body)?;
+        drop(body);
+        node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
+        let answer = self.query(query).await;
+        form.encode(&answer).map_err(|cause| {
+            AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
+        })
+    }
+}
+
+type Serving = State<(Held, Arc<dyn ServedApp>)>;
+
+/// `/session`, `/write` and `/read`. They do not keep the node alive.
+pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
     Router::new()
-        .route("/session", post(open_session::<A>))
-        .route("/write", post(write::<A>))
-        .route("/read", post(read::<A>))
-        .with_state(Served { node: node.downgrade(), state })
+        .route("/session", post(open_session))
+        .route("/write", post(write))
+        .route("/read", post(read))
+        .with_state((Held::of(node), app))
 }
 
 /// How the values in a request and its answer are encoded.
 #[derive(Clone, Copy)]
-enum Form {
+pub(crate) enum Form {
     Json,
     Postcard,
 }
@@ -75,28 +119,30 @@ impl Form {
         })
     }
 
-    /// The answer with `value`. A client may go to the leader itself the next time.
-    fn answer(self, value: &impl Serialize, leader: Option<String>) -> Result<Response, String> {
-        let mut answer = match self {
-            Self::Json => {
-                let encoded = serde_json::to_vec(value).map_err(|error| error.to_string())?;
-                ([(header::CONTENT_TYPE, "application/json")], encoded).into_response()
-            }
-            Self::Postcard => {
-                let encoded = postcard::to_stdvec(value).map_err(|error| error.to_string())?;
-                ([(header::CONTENT_TYPE, POSTCARD)], encoded).into_response()
-            }
+    fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, String> {
+        match self {
+            Self::Json => serde_json::to_vec(value).map_err(|error| error.to_string()),
+            Self::Postcard => postcard::to_stdvec(value).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// The answer of `node` with this body. It names the leader, so that the client may go there the next time.
+    fn answer(self, node: &Replica, encoded: Vec<u8>) -> Response {
+        let kind = match self {
+            Self::Json => "application/json",
+            Self::Postcard => POSTCARD,
         };
-        if let Some(leader) = leader.and_then(|leader| leader.parse().ok()) {
+        let mut answer = ([(header::CONTENT_TYPE, kind)], encoded).into_response();
+        if let Some(leader) = node.leader_elsewhere().and_then(|leader| leader.parse().ok()) {
             answer.headers_mut().insert(LEADER_HEADER, leader);
         }
-        Ok(answer)
+        answer
     }
 }
 
 /// The whole body, if it is as small as a command must be.
-async fn whole<A: App>(node: &RaftNode<NodeTypes<A>>, body: Body) -> Result<bytes::Bytes, AdminError> {
-    let read = node.read_body(body, node.config().max_proposal_bytes).await;
+async fn whole(node: &Replica, body: Body) -> Result<Bytes, AdminError> {
+    let read = node.read_body(body, node.host.config.max_proposal_bytes).await;
     read.map_err(|error| AdminError::new(error.code().into(), error.to_string()))
 }
 
@@ -106,16 +152,11 @@ struct SessionAnswer {
     session: String,
 }
 
-async fn open_session<A: App>(
-    State(served): State<Served<A>>,
-    headers: HeaderMap,
-) -> Result<Response, AdminError> {
-    let node = served.node()?;
+async fn open_session(State((held, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
+    let (node, form) = (held.node()?, Form::of(&headers));
     let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
-    let answer = SessionAnswer { session: format!("{:032x}", opened.client_id) };
-    Form::of(&headers)
-        .answer(&answer, node.leader_elsewhere())
-        .map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))
+    let encoded = form.encode(&SessionAnswer { session: format!("{:032x}", opened.client_id) });
+    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
 /// The query string of a write.
@@ -147,23 +188,20 @@ fn session(uri: &Uri) -> Result<Option<ClientSession>, AdminError> {
     })
 }
 
-fn write_failed<A: App>(node: &RaftNode<NodeTypes<A>>, error: WriteError) -> AdminError {
+fn write_failed(node: &Replica, error: WriteError) -> AdminError {
     AdminError { code: error.code().into(), message: error.into_reason(), leader: node.leader_elsewhere() }
 }
 
-async fn write<A: App>(
-    State(served): State<Served<A>>,
+async fn write(
+    State((held, app)): Serving,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form, session) = (served.node()?, Form::of(&headers), session(&uri)?);
-    let command: A::Command = form.decode(&whole::<A>(&node, body).await?)?;
-    let written = node.write_in(session, command).await.map_err(|error| write_failed(&node, error))?;
-    form.answer(&written.reply, node.leader_elsewhere()).map_err(|cause| {
-        let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
-        AdminError::new(AdminErrorCode::OutcomeUnknown, message)
-    })
+    let (node, form, session) = (held.node()?, Form::of(&headers), session(&uri)?);
+    let body = whole(&node, body).await?;
+    let reply = app.write(&node, form, session, body).await?;
+    Ok(form.answer(&node, reply))
 }
 
 /// The query string of a read.
@@ -190,41 +228,35 @@ fn consistency(uri: &Uri) -> Result<Consistency, AdminError> {
     }
 }
 
-async fn read<A: App>(
-    State(served): State<Served<A>>,
+fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
+    let code = match error {
+        ReadError::LeasesOff => AdminErrorCode::BadQuery,
+        ReadError::Stopped(_) => AdminErrorCode::Stopped,
+        _ => AdminErrorCode::NotReady,
+    };
+    AdminError { code, message: error.to_string(), leader: node.leader_elsewhere() }
+}
+
+async fn read(
+    State((held, app)): Serving,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, AdminError>
-where
-    A::Query: DeserializeOwned,
-    A::Answer: Serialize,
-{
-    let (node, form, consistency) = (served.node()?, Form::of(&headers), consistency(&uri)?);
-    let query: A::Query = form.decode(&whole::<A>(&node, body).await?)?;
-    node.confirm_read(consistency).await.map_err(|error| {
-        let code = match &error {
-            ReadError::LeasesOff => AdminErrorCode::BadQuery,
-            ReadError::Stopped(_) => AdminErrorCode::Stopped,
-            _ => AdminErrorCode::NotReady,
-        };
-        AdminError { leader: node.leader_elsewhere(), ..AdminError::new(code, error.to_string()) }
-    })?;
-    let answer = served.state.query(query).await;
-    form.answer(&answer, node.leader_elsewhere()).map_err(|cause| {
-        AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
-    })
+) -> Result<Response, AdminError> {
+    let (node, form, consistency) = (held.node()?, Form::of(&headers), consistency(&uri)?);
+    let body = whole(&node, body).await?;
+    let answer = app.read(&node, form, consistency, body).await?;
+    Ok(form.answer(&node, answer))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn numbers_travel_in_json_without_a_change() {
-        let answer = Form::Json.answer(&(u128::MAX, 0.1_f32), None).unwrap();
-        let body = axum::body::to_bytes(answer.into_body(), 100).await.unwrap();
-        assert_eq!(body, format!("[{},0.1]", u128::MAX));
+    #[test]
+    fn numbers_travel_in_json_without_a_change() {
+        let body = Form::Json.encode(&(u128::MAX, 0.1_f32)).unwrap();
+        assert_eq!(body, format!("[{},0.1]", u128::MAX).into_bytes());
         for number in (1..=1_000).map(|divisor| 1.0 / f64::from(divisor)) {
             assert_eq!(Form::Json.decode::<f64>(&serde_json::to_vec(&number).unwrap()), Ok(number));
         }

@@ -1,6 +1,8 @@
 //! The routes for clients: the application's own, and those for operators under the node's prefix, `/node/`. Each is behind the
 //! check of the role that it needs.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
@@ -9,30 +11,26 @@ use openraft_network_http::Role;
 
 use super::admin::error::{method_not_allowed, unknown_route};
 use super::guards::{for_clients, needing};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::host::replica::Replica;
 
 /// Creates routes when the node has started.
-pub(crate) type Make<C> = Box<dyn FnOnce(&RaftNode<C>) -> Router + Send>;
+pub(crate) type Make = Box<dyn FnOnce(&Arc<Replica>) -> Router + Send>;
 
 /// The routes that the builder was given.
-pub(crate) struct Routes<C: NodeTypeConfig> {
+#[derive(Default)]
+pub(crate) struct Routes {
     /// Those of the application for which it names no role.
-    pub(crate) application: Option<Make<C>>,
-    pub(crate) by_role: Vec<(Role, Make<C>)>,
+    pub(crate) application: Option<Make>,
+    pub(crate) by_role: Vec<(Role, Make)>,
     /// Those for [`Client`](crate::Client). `served` checks their role.
-    pub(crate) clients: Option<Make<C>>,
+    pub(crate) clients: Option<Make>,
 }
 
-impl<C: NodeTypeConfig> Routes<C> {
-    pub(crate) fn new() -> Self {
-        Self { application: None, by_role: Vec::new(), clients: None }
-    }
-
+impl Routes {
     /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a caller may have less than
     /// the role client.
-    pub(crate) fn router(self, node: &RaftNode<C>, has_monitors: bool) -> Router {
-        let (made, gate) = (|make: Option<Make<C>>| make.map(|make| make(node)), &node.host().gate);
+    pub(crate) fn router(self, node: &Arc<Replica>, has_monitors: bool) -> Router {
+        let (made, gate) = (|make: Option<Make>| make.map(|make| make(node)), &node.host.gate);
         let mut application = made(self.application).unwrap_or_default();
         if has_monitors {
             application = application.layer(from_fn_with_state(gate.clone(), for_clients));

@@ -2,7 +2,7 @@
 //! Every other request goes to the routes for clients, or to `bare` in a build without them.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -19,27 +19,27 @@ use super::access::{Admitted, AtAddress, Denied, Gate, at_address};
 use super::answers::{json, only_for_nodes, refusal, unread};
 use super::deadline::{Deadline, InTime, in_time};
 use crate::dials::report::DIALS_PATH;
+use crate::host::replica::Replica;
 use crate::members::holdings::HOLDINGS_PATH;
 use crate::members::rejoin::REJOIN_PATH;
 use crate::order::message::{MAX_CHANGE_BYTES, ORDER_PATH};
 use crate::order::receive::take_order;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::{RaftNode, WeakNode};
 
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH];
 
 /// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests to `rest`.
 /// It does not keep the node alive.
-pub(crate) struct Served<C: NodeTypeConfig, S> {
-    node: WeakNode<C>,
+#[derive(Clone)]
+pub(crate) struct Served {
+    node: Weak<Replica>,
     gate: Arc<Gate>,
-    rest: S,
+    rest: Rest,
 }
 
-impl<C: NodeTypeConfig, S> Served<C, S> {
-    pub(crate) fn new(node: &RaftNode<C>, rest: S) -> Self {
-        Self { node: node.downgrade(), gate: node.host().gate.clone(), rest }
+impl Served {
+    pub(crate) fn new(node: &Arc<Replica>, rest: Rest) -> Self {
+        Self { node: Arc::downgrade(node), gate: node.host.gate.clone(), rest }
     }
 
     fn refuse(
@@ -52,34 +52,41 @@ impl<C: NodeTypeConfig, S> Served<C, S> {
     }
 }
 
-impl<C: NodeTypeConfig, S: Clone> Clone for Served<C, S> {
-    fn clone(&self) -> Self {
-        Self { node: self.node.clone(), gate: self.gate.clone(), rest: self.rest.clone() }
-    }
+/// What serves the requests of clients.
+#[cfg(feature = "routes")]
+pub(crate) type Rest = axum::Router;
+#[cfg(not(feature = "routes"))]
+pub(crate) type Rest = super::bare::Bare;
+
+type RestResponse = <Rest as Service<Request<Incoming>>>::Response;
+type RestFuture = <Rest as Service<Request<Incoming>>>::Future;
+
+#[cfg(feature = "routes")]
+type RestBody = axum::body::Body;
+#[cfg(not(feature = "routes"))]
+type RestBody = Full<Bytes>;
+
+pub(crate) type ServedResponse = Response<Either<Full<Bytes>, RestBody>>;
+pub(crate) type ServedFuture = future::Either<
+    BoxFuture<'static, Result<ServedResponse, Infallible>>,
+    MapOk<InTime<AtAddress<RestFuture>>, fn(RestResponse) -> ServedResponse>,
+>;
+
+/// The future of a request that is answered without the routes for clients.
+pub(crate) fn here(answer: BoxFuture<'static, Response<Full<Bytes>>>) -> ServedFuture {
+    future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
 }
 
-type Answer<B> = Response<Either<Full<Bytes>, B>>;
-
-impl<C, S, B> Service<Request<Incoming>> for Served<C, S>
-where
-    C: NodeTypeConfig,
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-{
-    type Response = Answer<B>;
+impl Service<Request<Incoming>> for Served {
+    type Response = ServedResponse;
     type Error = Infallible;
-    type Future = future::Either<
-        BoxFuture<'static, Result<Answer<B>, Infallible>>,
-        MapOk<InTime<AtAddress<S::Future>>, fn(Response<B>) -> Answer<B>>,
-    >;
+    type Future = ServedFuture;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.rest.poll_ready(cx)
+        Service::<Request<Incoming>>::poll_ready(&mut self.rest, cx)
     }
 
     fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
-        let here = |answer: BoxFuture<'static, Response<Full<Bytes>>>| -> Self::Future {
-            future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
-        };
         let caller = match self.gate.admit(&request) {
             Ok(Admitted::Caller(caller)) => caller,
             Ok(Admitted::Probe(probe)) => return here(answer_probe(self.node.clone(), probe).boxed()),
@@ -106,7 +113,7 @@ where
 }
 
 /// Answers a probe that has no credentials.
-async fn answer_probe<C: NodeTypeConfig>(node: WeakNode<C>, probe: Probe) -> Response<Full<Bytes>> {
+async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>> {
     match node.upgrade() {
         Some(node) if probe == Probe::Ready => probe.answer(node.check_ready().await.is_ok()),
         _ => probe.answer(false),
@@ -114,10 +121,7 @@ async fn answer_probe<C: NodeTypeConfig>(node: WeakNode<C>, probe: Probe) -> Res
 }
 
 /// Tells another member what this node has or whom it could dial, or takes its order to join again.
-async fn answer_member<C: NodeTypeConfig>(
-    node: WeakNode<C>,
-    request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let is_order = request.uri().path() == REJOIN_PATH;
     let method = if is_order { "POST" } else { "GET" };
     if request.method() != method {

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_client::api::GROUPS_PATH;
 use openraft_engine::{ClusterId, StoreId};
-use openraft_multi::GroupStatus;
 use serde::{Deserialize, Serialize};
 
 use super::misfit::Unfit;
+use crate::erased::groups::AnyGroupStatus;
+use crate::host::replica::Replica;
 use crate::observe::group_info::{self, GroupInfo};
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
 pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
@@ -51,11 +50,10 @@ pub(crate) struct HeldReplica {
 }
 
 impl HeldReplica {
-    fn of<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Self {
+    fn of(group: u64, status: AnyGroupStatus) -> Self {
         let mut held = Self::default();
-        if let GroupStatus::Running(replica) = &status {
+        if let AnyGroupStatus::Running(replica) = &status {
             let metrics = replica.raft.metrics();
-            let metrics = metrics.borrow();
             let membership = &metrics.membership.membership;
             held.group_id = replica.group_id;
             held.store_id = Some(replica.raft.replica().store_id);
@@ -128,22 +126,21 @@ impl Holdings {
     }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
+impl Replica {
     pub(crate) fn holdings(&self) -> Holdings {
-        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
-        let groups = groups.into_iter().map(|(group, status)| HeldReplica::of(group, status)).collect();
-        let (replica, cluster_id) = (self.replica(), self.replica.cluster_id());
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let groups = self.host.group_statuses().into_iter();
+        let groups = groups.map(|(group, status)| HeldReplica::of(group, status)).collect();
+        let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
+        let metrics = self.raft.metrics();
         Holdings {
             id: replica.node_id,
             cluster_id,
             store_id: replica.store_id,
             stopped: metrics.fatal.is_some(),
             unfit: Unfit::of(&metrics),
-            can_rejoin: self.host().rejoining.is_possible(),
+            can_rejoin: self.host.rejoining.is_possible(),
             groups,
-            lost_leaders: self.host().dials.lock().lost_leaders().into_values().collect(),
+            lost_leaders: self.host.dials.lock().lost_leaders().into_values().collect(),
             of_an_earlier_release: false,
         }
     }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_core::{Misfit, RaftMetrics};
+use openraft_core::Misfit;
 use serde::{Deserialize, Serialize};
 
 use super::sets::named;
-use crate::parts::NodeTypeConfig;
+use crate::erased::metrics::Metrics;
 
 /// A [`Misfit`], as nodes tell it to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub(crate) enum Unfit {
 }
 
 impl Unfit {
-    pub(crate) fn of<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Self> {
+    pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
         metrics.misfit.map(|misfit| match misfit {
             Misfit::SetBack => Self::SetBack,
             Misfit::LostVote => Self::LostVote,
@@ -64,23 +64,19 @@ impl Unfit {
 }
 
 /// Why this node takes no part in its cluster or in `group`, if it does not, and what to do.
-pub(crate) fn advice<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, group: Option<u64>) -> Option<String> {
+pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
     let unfit = Unfit::of(metrics)?;
     let place = group.map_or("its cluster".to_owned(), |group| format!("the group {group}"));
-    Some(unfit.advice(metrics.id, &place, votes_alone(metrics)))
+    Some(unfit.advice(metrics.id, &place, metrics.votes_alone()))
 }
 
 /// Why a node that votes alone takes no writes, if another leader knows it on another store: it has formed its cluster a second time.
-pub(crate) fn of_a_twin<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Option<String> {
-    (metrics.misfit == Some(Misfit::OtherStore) && votes_alone(metrics)).then(|| {
+pub(crate) fn of_a_twin(metrics: &Metrics) -> Option<String> {
+    (metrics.misfit == Some(Misfit::OtherStore) && metrics.votes_alone()).then(|| {
         "it has formed a cluster of its own on a new directory, and the first one still runs. Stop it, keep this directory, and \
          let it join on a new one"
             .to_owned()
     })
-}
-
-pub(crate) fn votes_alone<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
-    metrics.membership.membership.voter_ids().into_iter().eq([metrics.id])
 }
 
 /// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault, and whether the node is

@@ -1,6 +1,7 @@
 //! The part of the replaced node in a replacement: it confirms its removal, and prepares to join again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use openraft_client::shared::values;
@@ -8,9 +9,8 @@ use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::arrival::rejoining::Note;
+use crate::host::replica::Replica;
 use crate::order::message::{Address, Order};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// Where a node takes a [`RejoinOrder`].
 pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";
@@ -27,7 +27,7 @@ pub(crate) struct RejoinOrder {
     pub(crate) members: BTreeMap<u64, String>,
 }
 
-/// What a node does after [`RaftNode::replace_member`].
+/// What a node does after [`RaftNode::replace_member`](crate::RaftNode::replace_member).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -42,16 +42,19 @@ pub enum ReplacedNode {
     Removed,
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
+impl Replica {
     /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it is.
-    pub(crate) async fn take_rejoin_order(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
+    pub(crate) async fn take_rejoin_order(
+        self: &Arc<Self>,
+        order: RejoinOrder,
+    ) -> Result<ReplacedNode, String> {
         let node = self.clone();
-        let taken = self.detached("rejoining", async move { node.rejoin(order).await });
+        let taken = self.host.detached("rejoining", async move { node.rejoin(order).await });
         taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
     }
 
     async fn rejoin(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
-        let (rejoining, own) = (&self.host().rejoining, self.holdings());
+        let (rejoining, own) = (&self.host.rejoining, self.holdings());
         if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
             return Err("it runs on another store, or in another cluster, than the order names".to_owned());
         }
@@ -68,7 +71,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             false if is_sound => return Ok(ReplacedNode::TakesPart),
             false => return Err("the leader still has it as a member".to_owned()),
         }
-        let is_new = is_sound && !self.raft().is_initialized();
+        let is_new = is_sound && !self.raft.is_initialized();
         let note = Note {
             old_store: (!is_new).then_some(own.store_id),
             members: order.members.into_values().collect(),
@@ -84,12 +87,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
         );
         // The groups stop first: the program may start the node again as soon as the core has ended.
-        if let Some(groups) = self.groups() {
+        if let Some(groups) = self.host.groups() {
             groups.shutdown().await;
         }
         rejoining.stopped.store(true, Ordering::Release);
         // It may have ended already.
-        let _ = self.raft().shutdown().await;
+        let _ = self.raft.shutdown().await;
         Ok(ReplacedNode::Restarts)
     }
 
@@ -97,24 +100,22 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// leader may run an earlier release, so the sender of the order gets that confirmation.
     async fn is_removed(&self, order: &RejoinOrder) -> Result<bool, String> {
         let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
-        let question = postcard::to_stdvec(&Order::<C::D>::IsRemoved(self.replica())).unwrap_or_default();
+        let question = postcard::to_stdvec(&Order::<()>::IsRemoved(self.raft.replica())).unwrap_or_default();
         let address = Address {
             to: order.sender,
             cluster_id: order.cluster_id,
-            within_ms: self.config().read_timeout_ms,
+            within_ms: self.host.config.read_timeout_ms,
         };
-        let answer = self.host().forwarder.send(target, None, address, &question).await.into_result();
+        let answer = self.host.forwarder.send(target, None, address, &question).await.into_result();
         values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
     }
 
     /// What it was in its cluster, if it still knows; otherwise what it was started as.
     fn is_meant_to_vote(&self) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.raft.metrics();
         let membership = &metrics.membership.membership;
         let member = membership.nodes().get(&metrics.id);
-        member.map_or(self.host().rejoining.promote, |member| {
-            member.promote || membership.is_voter(&metrics.id)
-        })
+        member
+            .map_or(self.host.rejoining.promote, |member| member.promote || membership.is_voter(&metrics.id))
     }
 }

@@ -3,24 +3,24 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft_client::{Consistency, WriteError};
-use openraft_core::RaftMetrics;
 use openraft_engine::{BasicNode, MembershipChange, Timestamp};
 use tokio::sync::MutexGuard;
 
 use super::census::{CENSUS_WITHIN, Census};
 use super::sets::named;
-use crate::order::message::{Changed, Order, removal};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::order::message::{Changed, Order, VoterCheck, removal};
 
-/// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`].
+/// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`](crate::RaftNode::remove).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Removal {
     /// The node.
     pub id: u64,
-    /// Begin without asking whether the other voters run; see [`RaftNode::force_change_members`].
+    /// Begin without asking whether the other voters run; see [`RaftNode::force_change_members`](crate::RaftNode::force_change_members).
     pub force: bool,
     /// Remove it even if a group then has no majority of voters that answer and are in the cluster. Such a group takes no writes
     /// once the node is switched off, and its data may be lost.
@@ -54,55 +54,53 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
     }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Like [`remove_member`](Self::remove_member), without the checks that `how` skips. Returns the index of the committed entry
-    /// with the new membership, or `None` if the node is not a member.
-    ///
-    /// # Errors
-    /// Like [`change_members`](Self::change_members).
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the node may still be removed.
-    pub async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
+impl Replica {
+    /// See [`RaftNode::remove`](crate::RaftNode::remove).
+    pub(crate) async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
+        let check = VoterCheck::skipped_if(how.force);
         match how.despite_groups {
-            true => self.order(Order::change(removal(how.id), how.force)).await,
-            false => self.change_unless_needed(removal(how.id), how.force).await,
+            true => self.order(Order::change(removal(how.id), check)).await,
+            false => self.change_unless_needed(removal(how.id), check).await,
         }
     }
 
     /// Changes the members, unless that removes a node of the cluster which a group needs.
-    pub(crate) async fn change_unless_needed(
+    pub(crate) fn change_unless_needed(
         &self,
         change: MembershipChange<u64, BasicNode>,
-        force: bool,
-    ) -> Result<Option<u64>, WriteError> {
-        if !may_remove(&change) || self.replica.group().is_some() {
-            return self.order(Order::change(change, force)).await;
-        }
-        let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
-        loop {
-            let census = self.census(None, CENSUS_WITHIN).await;
-            check_groups(&census, &change)?;
-            if let Changed::Done(index) = self.change_as_found(&census, change.clone(), force, end).await? {
-                return Ok(index);
+        check: VoterCheck,
+    ) -> BoxFuture<'_, Result<Option<u64>, WriteError>> {
+        Box::pin(async move {
+            if !may_remove(&change) || self.group().is_some() {
+                return self.order(Order::change(change, check)).await;
             }
-        }
+            let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
+            loop {
+                let census = self.census(None, CENSUS_WITHIN).await;
+                check_groups(&census, &change)?;
+                if let Changed::Done(index) =
+                    self.change_as_found(&census, change.clone(), check, end).await?
+                {
+                    return Ok(index);
+                }
+            }
+        })
     }
 
     /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the membership.
     async fn turn_to_remove(&self) -> MutexGuard<'_, ()> {
-        if let Ok(turn) = self.host().removing.try_lock() {
+        if let Ok(turn) = self.host.removing.try_lock() {
             return turn;
         }
-        let turn = self.host().removing.lock().await;
+        let turn = self.host.removing.lock().await;
         // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
-        let _ = self.confirm_read(Consistency::Linearizable).await;
+        let _ = self.confirmed(Consistency::Linearizable).await;
         turn
     }
 
     /// When a write that begins now is given up.
     pub(crate) fn end_of_a_write(&self) -> Timestamp {
-        self.host().env.now() + Duration::from_millis(self.config().write_timeout_ms)
+        self.host.env.now() + Duration::from_millis(self.host.config.write_timeout_ms)
     }
 
     /// Changes the members if they are still those of `census`: another node may have removed one since. If they are not, waits
@@ -111,25 +109,26 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self,
         census: &Census,
         change: MembershipChange<u64, BasicNode>,
-        force: bool,
+        check: VoterCheck,
         end: Timestamp,
     ) -> Result<Changed, WriteError> {
         let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
         let Some(membership) = census.membership.filter(|_| is_understood) else {
-            return self.order(Order::change(change, force)).await.map(Changed::Done);
+            return self.order(Order::change(change, check)).await.map(Changed::Done);
         };
-        let changed = self.order(Order::ChangeIf { change, force, membership }).await?;
+        let changed =
+            self.order(Order::ChangeIf { change, force: check == VoterCheck::Skip, membership }).await?;
         if changed != Changed::OtherMembership {
             return Ok(changed);
         }
-        let (env, mut metrics) = (&self.host().env, self.raft().metrics());
-        let has_changed = |metrics: &RaftMetrics<C>| {
+        let env = &self.host.env;
+        let has_changed = |metrics: &Metrics| {
             let stored = &metrics.membership;
             stored.log_id != Some(membership)
                 && stored.log_id <= metrics.committed
                 && !stored.membership.is_joint()
         };
-        let knows_others = async { metrics.wait_for(has_changed).await.is_ok() };
+        let knows_others = async { self.raft.wait_for(has_changed).await.is_some() };
         let in_time =
             env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false);
         if !in_time {

@@ -7,6 +7,7 @@
 //! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
@@ -19,17 +20,16 @@ use super::holdings::Holdings;
 use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
 use super::sets::{is_quorum, named};
 use crate::builder::check;
-use crate::order::message::{Address, Changed, Order, Outcome, removal};
+use crate::host::replica::Replica;
+use crate::order::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
 use crate::order::whois::Found;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// How many groups remove the old replica at the same time.
 const AT_ONCE: usize = 64;
 /// The pause before the groups that have not done so are asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The result of [`RaftNode::replace_member`].
+/// The result of [`RaftNode::replace_member`](crate::RaftNode::replace_member).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Replacement {
@@ -139,23 +139,14 @@ fn unfinished(reason: String) -> WriteError {
     WriteError::OutcomeUnknown { reason: format!("the replacement is not finished: {reason}") }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Lets another node come back with a new store, after its directory was set back, damaged or lost. The cluster and all groups
-    /// remove the old store. If the node answers, it confirms its removal with the leader and joins again; if it still has the old
-    /// store, it first stops with [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and its next start moves the old files
-    /// aside. A sound member is left as it is, so this may be repeated.
-    ///
-    /// `address` says where the node is if it is no member any more. A member is asked at the address that the cluster knows.
-    ///
-    /// # Errors
-    /// [`WriteError::Refused`], and nothing was changed: if the cluster or a group has no majority without the node, if the node has
-    /// the only copy of a group, or if a leader has contradicted its committed entries. After [`WriteError::OutcomeUnknown`], call
-    /// this again.
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the replacement goes on.
-    pub async fn replace_member(&self, id: u64, address: Option<&str>) -> Result<Replacement, WriteError> {
-        if id == self.replica().node_id {
+impl Replica {
+    /// See [`RaftNode::replace_member`](crate::RaftNode::replace_member).
+    pub(crate) async fn replace_member(
+        self: &Arc<Self>,
+        id: u64,
+        address: Option<&str>,
+    ) -> Result<Replacement, WriteError> {
+        if id == self.raft.replica().node_id {
             return Err(WriteError::NotWritten {
                 reason: format!("this is node {id} itself: ask another member"),
             });
@@ -164,13 +155,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             return Err(WriteError::Refused { reason: error.to_string() });
         }
         let (node, address) = (self.clone(), address.map(str::to_owned));
-        let replaced = self.detached("replacement", async move { node.replace(id, address).await });
+        let replaced = self.host.detached("replacement", async move { node.replace(id, address).await });
         replaced.await.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
     }
 
     async fn replace(&self, id: u64, mut address: Option<String>) -> Result<Replacement, WriteError> {
-        let (turn, end) = (self.host().removing.lock().await, self.end_of_a_write());
-        let up_to_date = self.confirm_read(Consistency::Linearizable).await;
+        let (turn, end) = (self.host.removing.lock().await, self.end_of_a_write());
+        let up_to_date = self.confirmed(Consistency::Linearizable).await;
         let (census, plan) = loop {
             let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
             if let Some(reason) = self.why_no_member() {
@@ -182,7 +173,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             if !plan.remove {
                 break (census, plan);
             }
-            if let Changed::Done(_) = self.change_as_found(&census, removal(id), false, end).await? {
+            if let Changed::Done(_) = self.change_as_found(&census, removal(id), VoterCheck::Ask, end).await?
+            {
                 tracing::info!(
                     node = id,
                     "a node was removed from the cluster, to come back with a new store"
@@ -211,13 +203,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let others = census.members.iter().filter(|(member, _)| **member != id);
         let order = RejoinOrder {
             store_id,
-            cluster_id: self.replica.cluster_id().unwrap_or_default(),
-            sender: self.replica().node_id,
+            cluster_id: self.cluster_id().unwrap_or_default(),
+            sender: self.raft.replica().node_id,
             members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
         };
-        let within = Duration::from_millis(self.config().write_timeout_ms) + CENSUS_WITHIN;
+        let within = Duration::from_millis(self.host.config.write_timeout_ms) + CENSUS_WITHIN;
         let answer: Found<Result<ReplacedNode, String>> =
-            self.host().forwarder.tell(address, REJOIN_PATH, &order, within).await;
+            self.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
         let answer = match answer {
             Found::Node(answer) => *answer,
             _ => Err("it gave no answer".to_owned()),
@@ -234,8 +226,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         id: u64,
         mut left: Vec<OldReplica>,
     ) -> Result<(), WriteError> {
-        let (env, patience) = (&self.host().env, Duration::from_millis(self.config().write_timeout_ms));
-        let order = postcard::to_stdvec(&Order::<C::D>::Change(removal(id))).unwrap_or_default();
+        let (env, patience) = (&self.host.env, Duration::from_millis(self.host.config.write_timeout_ms));
+        let order = postcard::to_stdvec(&Order::<()>::Change(removal(id))).unwrap_or_default();
         let mut end = env.now() + patience;
         while !left.is_empty() {
             let before = left.len();
@@ -279,9 +271,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
                 group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
             let ask = async move {
                 let Some((to, target)) = leader else { return Some(replica) };
-                let address =
-                    Address { to, cluster_id: replica.group_id, within_ms: self.config().write_timeout_ms };
-                let outcome = self.host().forwarder.send(target, Some(replica.group), address, order).await;
+                let address = Address {
+                    to,
+                    cluster_id: replica.group_id,
+                    within_ms: self.host.config.write_timeout_ms,
+                };
+                let outcome = self.host.forwarder.send(target, Some(replica.group), address, order).await;
                 (!matches!(outcome, Outcome::Done(_))).then_some(replica)
             };
             asked.push(ask.boxed());

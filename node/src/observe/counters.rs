@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft_core::{LeadershipChange, LeadershipGuard, Raft, WriteError};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::parts::NodeTypeConfig;
+use crate::erased::raft::AnyRaft;
+use crate::order::message::Outcome;
 
 /// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
 const SHORTEST: f64 = 0.0001;
@@ -58,21 +58,16 @@ impl Counters {
     }
 
     /// Counts a write that this node has taken as the leader.
-    pub(crate) fn note_write<C: NodeTypeConfig, T>(&self, result: &Result<T, WriteError<C>>, took: Duration) {
-        let counter = match result {
-            Ok(_) => {
+    pub(crate) fn note_write(&self, outcome: &Outcome, took: Duration) {
+        let counter = match outcome {
+            Outcome::Done(_) => {
                 self.duration.observe(took.as_secs_f64());
                 self.duration_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
                 &self.done
             }
-            Err(
-                WriteError::NotLeader(_)
-                | WriteError::NotProposedInTime
-                | WriteError::TooLarge { .. }
-                | WriteError::NoSessions { .. },
-            ) => &self.not_proposed,
-            Err(WriteError::Overloaded { .. }) => &self.overloaded,
-            Err(_) => &self.unknown,
+            Outcome::NotTaken(_) | Outcome::Refused(_) | Outcome::NoSessions(_) => &self.not_proposed,
+            Outcome::Overloaded(_) => &self.overloaded,
+            Outcome::Unknown(_) | Outcome::NotInSession(_) => &self.unknown,
         };
         counter.inc();
     }
@@ -88,13 +83,9 @@ impl Counters {
     }
 
     /// Counts the leaders that this node learns of, until the returned guard is dropped.
-    pub(crate) fn watch_leaders<C: NodeTypeConfig>(self: &Arc<Self>, raft: &Raft<C>) -> LeadershipGuard<C> {
-        let counters = self.clone();
-        raft.on_leadership_change(move |change| {
-            if let LeadershipChange::Changed { leader: Some(_), .. } = change {
-                counters.leader_changes.inc();
-            }
-        })
+    pub(crate) fn watch_leaders(&self, raft: &dyn AnyRaft) -> Box<dyn Send> {
+        let changes = self.leader_changes.clone();
+        raft.on_new_leader(Box::new(move || _ = changes.inc()))
     }
 }
 

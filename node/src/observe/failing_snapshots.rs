@@ -2,30 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use openraft_core::{Raft, SnapshotFailure};
-use openraft_multi::GroupStatus;
+use openraft_core::SnapshotFailure;
 
+use crate::erased::raft::AnyRaft;
+use crate::host::replica::Replica;
 use crate::members::sets::named;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// One failure is only logged: the next attempt often succeeds.
 const AGAIN_AND_AGAIN: u64 = 2;
 
-fn failure_of<C: NodeTypeConfig>(raft: &Raft<C>) -> Option<SnapshotFailure> {
+fn failure_of(raft: &dyn AnyRaft) -> Option<SnapshotFailure> {
     raft.snapshot_failure().filter(|failure| failure.in_a_row >= AGAIN_AND_AGAIN)
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
+impl Replica {
     /// By group. The replica of the group 0 speaks for the whole node, any other one for itself.
     pub(crate) fn failing_snapshots(&self) -> BTreeMap<u64, SnapshotFailure> {
-        let groups = self.replica.own().and_then(|_| self.groups());
-        let groups = groups.map(|groups| groups.groups()).unwrap_or_default();
-        let others = groups.into_iter().filter_map(|(group, status)| match status {
-            GroupStatus::Running(replica) => Some((group, failure_of(&replica.raft)?)),
-            _ => None,
-        });
-        let own = failure_of(self.raft()).map(|failure| (self.replica.group().unwrap_or(0), failure));
+        let groups = self.own().into_iter().flat_map(|_| self.host.running_groups());
+        let others = groups.filter_map(|(group, raft)| Some((group, failure_of(&*raft)?)));
+        let own = failure_of(&*self.raft).map(|failure| (self.group().unwrap_or(0), failure));
         others.chain(own).collect()
     }
 

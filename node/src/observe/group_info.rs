@@ -1,12 +1,12 @@
 //! The status of a node's replica of another group than the group 0.
 
-use openraft_multi::{GroupReplica, GroupStatus, Standing};
+use openraft_multi::Standing;
 use serde::{Deserialize, Serialize};
 
+use crate::erased::groups::{AnyGroupReplica, AnyGroupStatus};
+use crate::host::replica::Replica;
 use crate::members::misfit;
 use crate::observe::status::role_of;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// The status of a node's replica of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,15 +30,14 @@ pub struct GroupInfo {
     pub waiting_for: String,
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The status of each of this node's groups.
-    pub fn group_list(&self) -> Vec<GroupInfo> {
-        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
-        groups.into_iter().map(|(group, status)| info(group, status)).collect()
+impl Replica {
+    /// See [`RaftNode::group_list`](crate::RaftNode::group_list).
+    pub(crate) fn group_list(&self) -> Vec<GroupInfo> {
+        self.host.group_statuses().into_iter().map(|(group, status)| info(group, status)).collect()
     }
 }
 
-pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> GroupInfo {
+pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
     let of_role = |role: &str, waiting_for: String| GroupInfo {
         group,
         role: role.to_owned(),
@@ -46,12 +45,11 @@ pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Gro
         ..GroupInfo::default()
     };
     let replica = match status {
-        GroupStatus::Running(replica) => replica,
-        GroupStatus::Failed { reason } => return of_role("failed", reason),
-        _ => return of_role("destroyed", String::new()),
+        AnyGroupStatus::Running(replica) => replica,
+        AnyGroupStatus::Failed { reason } => return of_role("failed", reason),
+        AnyGroupStatus::Destroyed => return of_role("destroyed", String::new()),
     };
-    let failure = replica.failure();
-    let GroupReplica { raft, standing, waiting, .. } = replica;
+    let AnyGroupReplica { raft, standing, waiting, failure, .. } = replica;
     let standing = standing.borrow().clone();
     match standing {
         _ if failure.is_some() => {}
@@ -60,7 +58,6 @@ pub(crate) fn info<C: NodeTypeConfig>(group: u64, status: GroupStatus<C>) -> Gro
         Standing::Member => {}
     }
     let metrics = raft.metrics();
-    let metrics = metrics.borrow();
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids();
     let (role, waiting_for) = match failure {

@@ -15,10 +15,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::counters::{Label, label};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::erased::metrics::Follower;
+use crate::host::replica::Replica;
 
-/// The form of [`RaftNode::prometheus`], for the header `content-type`.
+/// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
 
 /// A histogram of times that were counted elsewhere.
@@ -84,11 +84,10 @@ impl Shown {
     }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The metrics of this node in the text form of Prometheus, whose name is [`PROMETHEUS`]. `GET /node/v1/metrics` answers with
-    /// them.
-    pub fn prometheus(&self) -> String {
-        let (status, metrics) = (self.status(), self.raft().metrics().borrow().clone());
+impl Replica {
+    /// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
+    pub(crate) fn prometheus(&self) -> String {
+        let (status, metrics) = (self.status(), self.raft.metrics());
         let mut shown = Shown(Registry::with_prefix("raft"));
         let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
         let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
@@ -101,8 +100,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             && self.misfits_in_groups().is_empty();
         shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
         let help = "The nodes that lead groups of this one, and to which it cannot connect";
-        shown.gauge("leaders_undialled", help, self.host().dials.lock().lost_leaders().len());
-        let counters = &self.host().counters;
+        shown.gauge("leaders_undialled", help, self.host.dials.lock().lost_leaders().len());
+        let counters = &self.host.counters;
         let changes = counters.leader_changes.clone();
         shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
 
@@ -127,14 +126,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
         shown.gauges("members", "The nodes of the cluster", members);
         let end = metrics.last_log.next_index();
-        let lag = |(id, follower): (&u64, &openraft_core::FollowerMetrics<C>)| {
+        let lag = |(id, follower): (&u64, &Follower)| {
             (label("follower", id), end.saturating_sub(follower.matched.next_index()))
         };
         let help = "On the leader: how many entries a follower does not have yet";
         shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
-        let answers = |(id, follower): (&u64, &openraft_core::FollowerMetrics<C>)| {
-            (label("follower", id), i64::from(follower.reachable))
-        };
+        let answers =
+            |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
         let help = "On the leader: 1 for a follower that answers";
         shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
 
@@ -142,7 +140,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.0.register("writes", help, counters.by_outcome.clone());
         let help = "The time from a proposal to its answer, on the leader";
         shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
-        let times = self.raft().write_times();
+        let times = self.raft.write_times();
         let help = "The time from a proposal until the leader knew that a quorum had it";
         shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
         let help = "The time from the commit of a proposal until the leader had applied it";
@@ -168,7 +166,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             let help = "The longest sync of the log";
             shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
         }
-        let traffic = self.traffic().list();
+        let traffic = self.host.traffic.list();
         let lanes = |count: fn(&LaneTraffic) -> u64| {
             let sum = move |sent: &PeerTraffic| {
                 [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum::<u64>()
@@ -190,7 +188,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shown.gauge(
             "state_differs",
             "1 if the state has differed from the leader's",
-            i64::from(metrics.state_hash_mismatch.is_some()),
+            i64::from(metrics.state_differs),
         );
         let help = "Damaged entries of the log that were replaced by those of other nodes";
         shown.counter("repaired_entries", help, metrics.repaired_entries);
@@ -204,7 +202,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             "Those of them whose replica could not start, or has stopped",
             failed.count(),
         );
-        if let Some(tls) = &self.host().tls {
+        if let Some(tls) = &self.host.tls {
             let ends = tls.certificate_ends().into_iter();
             let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));
             let help = "When a certificate in the node's chain ends, since 1970";

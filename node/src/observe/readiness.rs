@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_core::{ReadIndexError, ReadPolicy};
+use openraft_core::{Fatal, ReadPolicy};
 
 use super::report::DiskStatus;
+use crate::erased::error::{CallError, TooManyReads};
+use crate::erased::metrics::Metrics;
+use crate::error::ReadyError;
 use crate::host::Phase;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::host::replica::Replica;
 
 /// How many committed entries may wait to be applied on a node that calls itself ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
@@ -16,14 +19,49 @@ const READY_LAG_ENTRIES: u64 = 1_000;
 /// The time limit of the readiness check, in which the node must reach the leader and apply the committed entries.
 const READY_WITHIN: Duration = Duration::from_secs(1);
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Why the node should be sent no requests, if it should not.
-    pub fn why_not_ready(&self) -> Option<String> {
-        let metrics = self.raft().metrics().borrow().clone();
-        if let Some(fatal) = &metrics.fatal {
-            return Some(self.host().why_stopped(fatal.clone()).to_string());
+impl Replica {
+    /// See [`RaftNode::ready`](crate::RaftNode::ready).
+    pub(crate) async fn ready(&self) -> Result<(), ReadyError> {
+        let mut standing = self.standing.clone();
+        let is_decided = |metrics: &Metrics| {
+            metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some()
+        };
+        loop {
+            standing.borrow_and_update();
+            let metrics = self.raft.metrics();
+            if let Some(fatal) = &metrics.fatal {
+                return Err(ReadyError::Stopped(self.host.why_stopped(fatal.clone())));
+            }
+            if let Some(reason) = self.why_no_member_by(&metrics) {
+                return Err(ReadyError::NoMember { reason });
+            }
+            if metrics.current_leader.is_some() {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                decided = self.raft.wait_for(is_decided) => if decided.is_none() {
+                    return Err(ReadyError::Stopped(self.stopped().await));
+                },
+                // If the sender was dropped, this branch is disabled, and the last value stays valid.
+                Ok(()) = standing.changed() => {}
+            }
         }
-        if *self.host().phase.borrow() >= Phase::Closing {
+    }
+
+    /// See [`RaftNode::stopped`](crate::RaftNode::stopped).
+    pub(crate) async fn stopped(&self) -> Fatal {
+        let ended = self.raft.wait_for_event(|_| false).await;
+        self.host.why_stopped(ended.err().unwrap_or(Fatal::Stopped))
+    }
+
+    /// See [`RaftNode::why_not_ready`](crate::RaftNode::why_not_ready).
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        let metrics = self.raft.metrics();
+        if let Some(fatal) = &metrics.fatal {
+            return Some(self.host.why_stopped(fatal.clone()).to_string());
+        }
+        if *self.host.phase.borrow() >= Phase::Closing {
             return Some("the node is shutting down".to_owned());
         }
         if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
@@ -41,27 +79,24 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         })
     }
 
-    /// As [`why_not_ready`](Self::why_not_ready), but asks the leader: a node is ready if it has, within a second, everything that
-    /// was committed when this was called.
-    ///
-    /// # Errors
-    /// Why it is not, in words for an operator.
-    pub async fn check_ready(&self) -> Result<(), String> {
-        if let Some(reason) = self.why_not_ready() {
-            return Err(reason);
-        }
-        let read = self.raft().ensure_linearizable(ReadPolicy::Follower);
-        match self.host().env.timeout(READY_WITHIN, read).await {
-            // An overloaded node counts as ready: it tells its clients to wait.
-            Ok(Ok(_) | Err(ReadIndexError::Overloaded)) => Ok(()),
-            Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
-            Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
-                let disk = (self.host().disk)();
-                let metrics = self.raft().metrics();
-                let metrics = metrics.borrow();
-                why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
-            })),
-        }
+    /// See [`RaftNode::check_ready`](crate::RaftNode::check_ready).
+    pub(crate) fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            if let Some(reason) = self.why_not_ready() {
+                return Err(reason);
+            }
+            let read = self.raft.ensure_linearizable(ReadPolicy::Follower);
+            match self.host.env.timeout(READY_WITHIN, read).await {
+                // An overloaded node counts as ready: it tells its clients to wait.
+                Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
+                Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
+                Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
+                    let disk = (self.host.disk)();
+                    let metrics = self.raft.metrics();
+                    why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
+                })),
+            }
+        })
     }
 }
 

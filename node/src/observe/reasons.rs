@@ -3,45 +3,43 @@
 use std::collections::BTreeMap;
 
 use openraft_adapters::NetworkError;
-use openraft_core::RaftMetrics;
-use openraft_multi::{GroupStatus, Standing};
+use openraft_multi::Standing;
 
-use crate::members::misfit::{self, Unfit, advice_for_groups, votes_alone};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::members::misfit::{self, Unfit, advice_for_groups};
 
-impl<C: NodeTypeConfig> RaftNode<C> {
+impl Replica {
     /// Why this node takes no part in its cluster or group, if it does not, and what to do.
-    pub(super) fn misfit(&self, metrics: &RaftMetrics<C>) -> Option<String> {
-        misfit::advice(metrics, self.replica.group())
+    pub(super) fn misfit(&self, metrics: &Metrics) -> Option<String> {
+        misfit::advice(metrics, self.group())
     }
 
     /// The same for the node's other groups.
     pub(crate) fn misfits_in_groups(&self) -> Vec<String> {
-        let groups = self.groups().map(|groups| groups.groups()).unwrap_or_default();
-        let misfits = groups.into_iter().filter_map(|(group, status)| {
-            let GroupStatus::Running(replica) = status else { return None };
-            let metrics = replica.raft.metrics();
-            let metrics = metrics.borrow();
-            Some((group, Unfit::of(&metrics)?, votes_alone(&metrics)))
+        let misfits = self.host.running_groups().filter_map(|(group, raft)| {
+            let metrics = raft.metrics();
+            Some((group, Unfit::of(&metrics)?, metrics.votes_alone()))
         });
-        advice_for_groups(self.replica().node_id, misfits)
+        advice_for_groups(self.raft.replica().node_id, misfits)
     }
 
     /// If this replica knows a leader and has no connection to it: the reason.
-    pub(super) fn why_cut_off(&self, metrics: &RaftMetrics<C>) -> Option<String> {
-        self.host().dials.lock().why_cut_off(metrics.current_leader?)
+    pub(super) fn why_cut_off(&self, metrics: &Metrics) -> Option<String> {
+        self.host.dials.lock().why_cut_off(metrics.current_leader?)
     }
 
-    /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor forward
-    /// requests.
-    pub fn why_no_member(&self) -> Option<String> {
-        if let Standing::Excluded(reason) = &*self.replica.standing.borrow() {
+    /// See [`RaftNode::why_no_member`](crate::RaftNode::why_no_member).
+    pub(crate) fn why_no_member(&self) -> Option<String> {
+        self.why_no_member_by(&self.raft.metrics())
+    }
+
+    /// The same, for a caller that has read the metrics already.
+    pub(crate) fn why_no_member_by(&self, metrics: &Metrics) -> Option<String> {
+        if let Standing::Excluded(reason) = &*self.standing.borrow() {
             return Some(reason.clone());
         }
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        if let Some(group) = self.replica.group().filter(|_| metrics.removed) {
+        if let Some(group) = self.group().filter(|_| metrics.removed) {
             return Some(format!(
                 "node {} was removed from the group {group}; it may join again",
                 metrics.id
@@ -60,21 +58,20 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         })
     }
 
-    /// Why this node knows no leader.
-    pub fn why_no_leader(&self) -> String {
-        if let Some(misfit) = self.misfit(&self.raft().metrics().borrow()) {
+    /// See [`RaftNode::why_no_leader`](crate::RaftNode::why_no_leader).
+    pub(crate) fn why_no_leader(&self) -> String {
+        if let Some(misfit) = self.misfit(&self.raft.metrics()) {
             return misfit;
         }
-        match &*self.replica.standing.borrow() {
-            Standing::Arriving => self.replica.waiting().sentence(),
+        match &*self.standing.borrow() {
+            Standing::Arriving => self.waiting().sentence(),
             _ => format!("no leader is known; {}", self.why_no_quorum()),
         }
     }
 
-    /// What a quorum is, and who is missing, as far as this node knows.
-    pub fn why_no_quorum(&self) -> String {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+    /// See [`RaftNode::why_no_quorum`](crate::RaftNode::why_no_quorum).
+    pub(crate) fn why_no_quorum(&self) -> String {
+        let metrics = self.raft.metrics();
         if let Some(too_far) = self.too_far() {
             return too_far;
         }
@@ -93,9 +90,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// The node whose answers take longer than the election timeouts allow, if there is one.
     fn too_far(&self) -> Option<String> {
-        let config = &self.host().config;
+        let config = &self.host.config;
         let (min, max) = (config.election_timeout_min_ms, config.election_timeout_max_ms);
-        let round_trips = self.host().troubles.as_ref()?.round_trips();
+        let round_trips = self.host.troubles.as_ref()?.round_trips();
         let (id, time) = round_trips.into_iter().max_by_key(|(_, time)| *time)?;
         let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         (time >= min).then(|| {
@@ -109,8 +106,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Adds the unreachable members to `reason`, because they are usually the cause.
     pub(crate) fn with_the_missing(&self, reason: String) -> String {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.raft.metrics();
         match self.missing(&metrics) {
             missing if missing.is_empty() => reason,
             missing => format!("{reason}; {}", missing.join("; ")),
@@ -119,12 +115,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// The peers that this replica cannot reach, or that refuse its messages.
     fn troubles(&self) -> BTreeMap<u64, NetworkError> {
-        let group = self.replica.group().unwrap_or(0);
-        self.host().troubles.as_ref().map(|troubles| troubles.of_group(group)).unwrap_or_default()
+        let group = self.group().unwrap_or(0);
+        self.host.troubles.as_ref().map(|troubles| troubles.of_group(group)).unwrap_or_default()
     }
 
     /// The members that the network cannot reach or that do not answer the leader, each with the reason if it is known.
-    fn missing(&self, metrics: &RaftMetrics<C>) -> Vec<String> {
+    fn missing(&self, metrics: &Metrics) -> Vec<String> {
         let troubles = self.troubles();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
         let nodes = metrics.membership.membership.nodes();
@@ -136,12 +132,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         missing.collect()
     }
 
-    pub(super) fn waiting_for(&self, metrics: &RaftMetrics<C>, standing: &Standing) -> Vec<String> {
+    pub(super) fn waiting_for(&self, metrics: &Metrics, standing: &Standing) -> Vec<String> {
         match (&metrics.fatal, standing) {
-            (Some(fatal), _) => vec![self.host().why_stopped(fatal.clone()).to_string()],
+            (Some(fatal), _) => vec![self.host.why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
-            (None, Standing::Arriving) => match self.replica.waiting().sentences() {
-                sentences if sentences.is_empty() => vec![self.replica.waiting().sentence()],
+            (None, Standing::Arriving) => match self.waiting().sentences() {
+                sentences if sentences.is_empty() => vec![self.waiting().sentence()],
                 sentences => sentences,
             },
             (None, Standing::Member) if metrics.removed => Vec::new(),
@@ -171,7 +167,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 }
 
-fn quorum_sentence<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> String {
+fn quorum_sentence(metrics: &Metrics) -> String {
     let voters = metrics.membership.membership.voter_ids();
     let names: Vec<String> = voters.iter().map(u64::to_string).collect();
     format!(

@@ -2,70 +2,77 @@
 
 use std::time::Duration;
 
-use futures::future::{FutureExt, join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_core::{RaftMetrics, ServerState};
+use openraft_core::ServerState;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
 use super::report::{DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::arrival::waiting::Waiting;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
 use crate::http::access::may_name_peers;
 use crate::order::whois::Found;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
 
 /// How long a member may take to send its status.
 const ASKED_WITHIN: Duration = Duration::from_secs(1);
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// What this node and each member of its cluster say of themselves. This node asks the members all at once, and waits for a
-    /// second at most. While it is no member itself, it comes last.
-    pub async fn cluster_status(&self) -> Vec<FoundNode> {
-        let own = self.status();
-        let myself =
-            FoundNode { id: own.id, address: own.address.clone(), status: Some(own.clone()), error: None };
-        let asked = own.members.iter().map(async |member| {
-            let (id, address) = (member.id, member.address.clone());
-            if id == own.id {
-                return myself.clone();
-            }
-            let found = self.host().env.timeout(ASKED_WITHIN, self.host().forwarder.whois(&address)).await;
-            let error = match found.unwrap_or(Found::Silent) {
-                Found::Node(status) if status.id == id => {
-                    return FoundNode { id, address, status: Some(*status), error: None };
-                }
-                Found::Node(status) => format!("node {} is at its address", status.id),
-                Found::Nobody => "nobody listens at its address".to_owned(),
-                Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
-                Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
-                Found::Unavailable(reason) => reason,
-                Found::Other => "something else is at its address".to_owned(),
+impl Replica {
+    /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).
+    pub(crate) fn cluster_status(&self) -> BoxFuture<'_, Vec<FoundNode>> {
+        Box::pin(async move {
+            let own = self.status();
+            let myself = FoundNode {
+                id: own.id,
+                address: own.address.clone(),
+                status: Some(own.clone()),
+                error: None,
             };
-            FoundNode { id, address, status: None, error: Some(error) }
-        });
-        let mut found = join_all(asked.map(FutureExt::boxed)).await;
-        if found.iter().all(|node| node.id != own.id) {
-            found.push(myself);
-        }
-        found
+            let asked = own.members.iter().map(async |member| {
+                let (id, address) = (member.id, member.address.clone());
+                if id == own.id {
+                    return myself.clone();
+                }
+                let found = self.host.env.timeout(ASKED_WITHIN, self.host.forwarder.whois(&address)).await;
+                let error = match found.unwrap_or(Found::Silent) {
+                    Found::Node(status) if status.id == id => {
+                        return FoundNode { id, address, status: Some(*status), error: None };
+                    }
+                    Found::Node(status) => format!("node {} is at its address", status.id),
+                    Found::Nobody => "nobody listens at its address".to_owned(),
+                    Found::Silent => {
+                        "it accepts connections and says nothing, or cannot be reached".to_owned()
+                    }
+                    Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
+                    Found::Unavailable(reason) => reason,
+                    Found::Other => "something else is at its address".to_owned(),
+                };
+                FoundNode { id, address, status: None, error: Some(error) }
+            });
+            let mut found = join_all(asked.map(FutureExt::boxed)).await;
+            if found.iter().all(|node| node.id != own.id) {
+                found.push(myself);
+            }
+            found
+        })
     }
 
-    /// The node's view of itself and its cluster.
-    pub fn status(&self) -> NodeStatus {
-        let (replica, host) = (&self.replica, self.host());
-        let metrics = replica.raft.metrics().borrow().clone();
-        let standing = replica.standing.borrow().clone();
+    /// See [`RaftNode::status`](crate::RaftNode::status).
+    pub(crate) fn status(&self) -> NodeStatus {
+        let host = &self.host;
+        let metrics = self.raft.metrics();
+        let standing = self.standing.borrow().clone();
         let mut status = NodeStatus {
             id: metrics.id,
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_version: Some(ClusterVersion::NEWEST.0),
             address: host.address.clone(),
-            role: role(&metrics, &standing, &replica.waiting()).to_owned(),
+            role: role(&metrics, &standing, &self.waiting()).to_owned(),
             cluster: host.cluster_name.clone(),
-            cluster_id: replica.cluster_id().map(|id| id.to_string()),
-            store_id: replica.raft.replica().store_id.to_string(),
+            cluster_id: self.cluster_id().map(|id| id.to_string()),
+            store_id: self.raft.replica().store_id.to_string(),
             memory_budget_bytes: host.config.memory_budget_bytes,
             memory_held_bytes: metrics.held_bytes,
             snapshot_transfers: host.transfers.list().into_iter().map(Into::into).collect(),
@@ -75,20 +82,20 @@ impl<C: NodeTypeConfig> RaftNode<C> {
             stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
             disk: (host.disk)(),
             waiting_for: self.waiting_for(&metrics, &standing),
-            details: replica.own().map(|own| (own.details)()).unwrap_or_default(),
+            details: self.own().map(|own| (own.details)()).unwrap_or_default(),
             ..NodeStatus::default()
         };
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
         status.waiting_for.extend(self.waits_for_snapshots());
-        match replica.own() {
+        match self.own() {
             Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
             None => status.waiting_for.extend(self.why_cut_off(&metrics)),
         }
-        if metrics.misfit.is_none() && replica.own().is_some() {
+        if metrics.misfit.is_none() && self.own().is_some() {
             status.waiting_for.extend(self.misfits_in_groups());
         }
         if standing != Standing::Member {
-            let listed = replica.own().into_iter().flat_map(|own| &own.listed);
+            let listed = self.own().into_iter().flat_map(|own| &own.listed);
             let listed = listed.map(|(id, node)| (*id, node.addr.clone()));
             let listed =
                 listed.map(|(id, address)| MemberStatus { id, address, voter: true, ..Default::default() });
@@ -98,7 +105,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         status.cluster_version = Some(metrics.membership.membership.version().0);
         status.term = metrics.vote.term;
         status.leader = metrics.current_leader;
-        status.leader_address = metrics.current_leader.and_then(|id| address_of(&metrics, id));
+        status.leader_address = metrics.leader_address().map(str::to_owned);
         status.last_log_index = metrics.last_log.index();
         status.flushed_index = metrics.flushed.index();
         status.committed_index = metrics.committed.index();
@@ -113,18 +120,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         status
     }
 
-    /// Where the leader is found, if it is known and is another node. `None` in a route that answers a request at the
-    /// [address for clients](crate::NodeBuilder::listen_clients): that client may be unable to reach the leader there.
-    pub fn leader_elsewhere(&self) -> Option<String> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        let leader = metrics.current_leader.filter(|id| *id != metrics.id && may_name_peers())?;
-        address_of(&metrics, leader)
+    /// See [`RaftNode::leader_elsewhere`](crate::RaftNode::leader_elsewhere).
+    pub(crate) fn leader_elsewhere(&self) -> Option<String> {
+        let metrics = self.raft.metrics();
+        metrics.leader_address().filter(|_| metrics.follows() && may_name_peers()).map(str::to_owned)
     }
 }
 
 /// The members with what the leader knows of them.
-pub(crate) fn members<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Vec<MemberStatus> {
+pub(crate) fn members(metrics: &Metrics) -> Vec<MemberStatus> {
     let membership = &metrics.membership.membership;
     let member = |(id, member): (&u64, &Member<u64, BasicNode>)| {
         let follower = metrics.followers.get(id);
@@ -143,11 +147,7 @@ pub(crate) fn members<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> Vec<Member
     membership.nodes().iter().map(member).collect()
 }
 
-fn address_of<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, id: u64) -> Option<String> {
-    metrics.membership.membership.nodes().get(&id).map(|member| member.node.addr.clone())
-}
-
-fn role<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, standing: &Standing, waiting: &Waiting) -> &'static str {
+fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static str {
     match standing {
         _ if metrics.fatal.is_some() => "stopped",
         Standing::Excluded(_) => "excluded",
@@ -161,7 +161,7 @@ fn role<C: NodeTypeConfig>(metrics: &RaftMetrics<C>, standing: &Standing, waitin
 }
 
 /// The role of a member.
-pub(crate) fn role_of<C: NodeTypeConfig>(metrics: &RaftMetrics<C>) -> &'static str {
+pub(crate) fn role_of(metrics: &Metrics) -> &'static str {
     match metrics.state {
         _ if metrics.fatal.is_some() => "stopped",
         _ if metrics.removed => "removed",

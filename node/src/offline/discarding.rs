@@ -1,4 +1,4 @@
-//! Drops a node's replica of a group, and keeps its data in a subdirectory.
+//! Keeps the data of a replica that is discarded in a subdirectory of its node.
 //!
 //! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new store, as its group 0.
 
@@ -9,62 +9,38 @@ use std::sync::Arc;
 
 use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, flushed};
 use openraft_engine::{BasicNode, LogIdOptionExt};
-use openraft_multi::GroupError;
 use openraft_storage_sled::{SledOptions, SledStore};
 
 use super::files::{remove, sync_dir};
-use crate::app::groups::DISCARDS_ITSELF;
 use crate::app::pipe::CHUNK_BYTES;
+use crate::blocking;
 use crate::parts::{GROUP, NodeTypeConfig};
-use crate::raft_node::RaftNode;
 
 /// How much of the log is read at once, in bytes.
 const READ_BYTES: u64 = 4 << 20;
 
-/// The order to drop a node's replica of a group. For [`RaftNode::discard`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Discard {
-    /// The group.
-    pub group: u64,
-    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from that one on.
-    pub force: bool,
+/// The copy that is to be made of a replica.
+pub(crate) struct ReplicaCopy {
+    pub(crate) group: u64,
+    /// The directory of the node.
+    pub(crate) dir: PathBuf,
+    /// Those of the new store.
+    pub(crate) options: SledOptions<u64>,
+    /// The only member of the copy's cluster.
+    pub(crate) node: BasicNode,
+    /// Whether to leave out what cannot be read.
+    pub(crate) force: bool,
 }
 
-impl Discard {
-    /// The order for `group`, which is refused unless everything can be kept.
-    pub fn of(group: u64) -> Self {
-        Self { group, force: false }
-    }
-}
-
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Drops this node's replica of a group in whatever state it is, without the consent of the group; see
-    /// [`MultiRaft::discard`](crate::multi::MultiRaft::discard). Use it if [`Groups::leave`](crate::Groups::leave) cannot succeed.
-    ///
-    /// Returns the subdirectory of the node's directory that has the data from then on. A node with this id and program can be
-    /// started on it. It is alone in a cluster of its own, and its state is that of the replica after its last entry, committed or
-    /// not.
-    ///
-    /// # Errors
-    /// [`GroupError::Refused`] if the data cannot be copied, or the node has stores of its own. Then the replica stays. For the
-    /// others, see [`GroupError`].
-    ///
-    /// # Cancellation
-    /// If the future is dropped, the replica is dropped anyway.
-    pub async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
-        let Discard { group, force } = how;
-        let groups = self.groups().ok_or(GroupError::Stopped)?;
-        let Some(dir) = self.host().rejoining.dir.clone() else {
-            let reason = DISCARDS_ITSELF.to_owned();
-            return Err(GroupError::Refused { group, reason });
-        };
-        let options = SledOptions::new(self.replica().node_id, self.host().cluster_name.clone());
-        let node = BasicNode::new(self.address());
-        let keep = move |log, snapshots| Copying { log, snapshots, force }.keep_in(dir, group, options, node);
-        let place = groups.discard(group, keep).await?;
-        tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
-        Ok(place)
+impl ReplicaCopy {
+    /// Returns a new subdirectory of the node's, which appears when the copy is complete and durable.
+    pub(crate) async fn make<C: NodeTypeConfig>(
+        self,
+        log: Arc<dyn RaftLogStorage<C>>,
+        snapshots: Arc<dyn SnapshotStore<C>>,
+    ) -> Result<PathBuf, String> {
+        let Self { group, dir, options, node, force } = self;
+        Copying { log, snapshots, force }.keep_in(dir, group, options, node).await
     }
 }
 
@@ -76,7 +52,6 @@ struct Copying<C: NodeTypeConfig> {
 }
 
 impl<C: NodeTypeConfig> Copying<C> {
-    /// Returns a new subdirectory of `dir`, which appears when the copy is complete and durable.
     async fn keep_in(
         self,
         dir: PathBuf,
@@ -87,13 +62,13 @@ impl<C: NodeTypeConfig> Copying<C> {
         // The store leaves subdirectories alone whose names begin with `set-aside-`.
         let partial = dir.join(format!("set-aside-group-{group}.partial"));
         let path = partial.clone();
-        let store = blocking(move || {
+        let store = on_disk(move || {
             remove(&path).map_err(not_written)?;
             SledStore::<C>::open(&path, options).map_err(not_written)
         });
         let store = store.await?;
         let copied = self.copy_to(&store, node).await;
-        blocking(move || {
+        on_disk(move || {
             drop(store);
             let kept = copied.and_then(|()| give_name(&dir, &partial, group).map_err(not_written));
             // The replica still has its data.
@@ -183,8 +158,8 @@ fn not_written(cause: impl Display) -> String {
     format!("the replica stays, because its data cannot be copied: {cause}")
 }
 
-async fn blocking<T: Send + 'static>(
+async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(not_written)?
+    blocking::spawn(work).await.map_err(not_written)?
 }

@@ -4,58 +4,47 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
-use openraft_adapters::Env;
-use openraft_core::{ChangeMembershipError, Raft, ReadPolicy, TransferError, WriteError, WriteReply};
+use openraft_adapters::{ClientSession, Env};
+use openraft_core::ReadPolicy;
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
     TransferRefused,
 };
 
-use super::message::{Changed, Order, Outcome, changed};
+use super::changed::changed;
+use super::message::{Changed, Order, Outcome, Proposal, VoterCheck};
 use super::require_token;
+use crate::erased::error::CallError;
+use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::members::sets::named;
-use crate::parts::NodeTypeConfig;
 
 /// Carries `order` out here, if this node leads, in about `within`.
-pub(crate) async fn carry_out<C: NodeTypeConfig>(
-    raft: &Raft<C>,
-    host: &Host<C>,
-    order: Order<C::D>,
+pub(crate) async fn carry_out(
+    raft: &dyn AnyRaft,
+    host: &Host,
+    order: Order<Proposal>,
     within: Duration,
 ) -> Outcome {
-    let Host { env, counters, versions, .. } = host;
-    if let Some(fatal) = raft.metrics().borrow().fatal.clone() {
-        // It is not even handed over.
+    let Host { env, versions, .. } = host;
+    if let Some(fatal) = raft.end_cause() {
+        // The core has not seen the order, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
     }
     match order {
-        Order::Write(data) => {
-            let begun = env.now();
-            let written = raft.client_write_within(data, within).await;
-            counters.note_write(&written, env.now().since(begun));
-            written_as(written)
-        }
+        Order::Write(data) => write(raft, host, None, data, within).await,
         Order::OpenSession(client_id) => {
             let begun = env.now();
             if let Err(reason) = versions.await_sessions(raft, within).await {
                 return Outcome::NotTaken(reason);
             }
-            match raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await {
-                Ok(log_id) => Outcome::done(&log_id),
-                Err(error) => not_written(error),
-            }
+            raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await
         }
-        Order::WriteInSession(session, data) => {
-            let begun = env.now();
-            let written = raft.client_write_in_session(session, data, within).await;
-            counters.note_write(&written, env.now().since(begun));
-            written_as(written)
-        }
-        Order::Change(wanted) => change(raft, env, wanted, false, None, within).await,
-        Order::ForceChange(wanted) => change(raft, env, wanted, true, None, within).await,
+        Order::WriteInSession(session, data) => write(raft, host, Some(session), data, within).await,
+        Order::Change(wanted) => change(raft, env, wanted, VoterCheck::Ask, None, within).await,
+        Order::ForceChange(wanted) => change(raft, env, wanted, VoterCheck::Skip, None, within).await,
         Order::ChangeIf { change: wanted, force, membership } => {
-            change(raft, env, wanted, force, Some(membership), within).await
+            change(raft, env, wanted, VoterCheck::skipped_if(force), Some(membership), within).await
         }
         // In a box, so that the future of every write does not grow by this one.
         Order::SetTokenRequired(required) => {
@@ -74,39 +63,32 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
         Order::RaiseVersion(to) => {
             let raised = env.timeout(within, raft.raise_version(to)).await;
             match changed(raised, within) {
-                Ok(_) => Outcome::done(&raft.metrics().borrow().membership.membership.version()),
+                Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
                 Err(outcome) => outcome,
             }
         }
     }
 }
 
-fn written_as<C: NodeTypeConfig>(written: Result<WriteReply<C>, WriteError<C>>) -> Outcome {
-    match written {
-        Ok(done) => Outcome::done(&(done.log_id, done.reply)),
-        Err(error) => not_written(error),
-    }
-}
-
-fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
-    match error {
-        WriteError::NotLeader(_) | WriteError::NotProposedInTime => Outcome::NotTaken(error.to_string()),
-        WriteError::Overloaded { .. } => Outcome::Overloaded(error.to_string()),
-        WriteError::TooLarge { .. } => Outcome::Refused(error.to_string()),
-        WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
-        WriteError::Session(error) => Outcome::NotInSession(error),
-        WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
-        // The node has failed, or the error is of a newer kind. The order may still take effect.
-        _ => Outcome::Unknown(error.to_string()),
-    }
+async fn write(
+    raft: &dyn AnyRaft,
+    host: &Host,
+    session: Option<ClientSession>,
+    proposal: Proposal,
+    within: Duration,
+) -> Outcome {
+    let begun = host.env.now();
+    let outcome = raft.write(session, proposal, within).await;
+    host.counters.note_write(&outcome, host.env.now().since(begun));
+    outcome
 }
 
 /// Changes the members; with `only_of`, as [`Order::ChangeIf`] says.
-async fn change<C: NodeTypeConfig>(
-    raft: &Raft<C>,
+async fn change(
+    raft: &dyn AnyRaft,
     env: &Env,
     wanted: MembershipChange<u64, BasicNode>,
-    force: bool,
+    check: VoterCheck,
     only_of: Option<LogId<u64>>,
     within: Duration,
 ) -> Outcome {
@@ -116,22 +98,12 @@ async fn change<C: NodeTypeConfig>(
     };
     let conditions = only_of.map(ChangePrecondition::Membership).into_iter().collect();
     let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
-    let change = async {
-        match force {
-            true => raft.force_membership_change(wanted, conditions).await,
-            false => raft.change_membership_if(wanted, conditions).await,
-        }
-    };
-    match env.timeout(within, change).await {
+    match env.timeout(within, raft.change_membership(wanted, conditions, check)).await {
         // It is no member: removed already, perhaps by an earlier attempt.
-        Ok(Err(ChangeMembershipError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode {
-            ..
-        }))))
-            if removal =>
-        {
+        Ok(Err(CallError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { .. })))) if removal => {
             done(None)
         }
-        Ok(Err(ChangeMembershipError::Refused(ChangeRefused::Precondition { .. }))) => {
+        Ok(Err(CallError::Refused(ChangeRefused::Precondition { .. }))) => {
             Outcome::done(&Changed::OtherMembership)
         }
         result => changed(result, within).map_or_else(|outcome| outcome, |log_id| done(Some(log_id.index))),
@@ -139,12 +111,11 @@ async fn change<C: NodeTypeConfig>(
 }
 
 /// Whether a committed membership that is at least as new as this call is without `replica`.
-async fn is_removed<C: NodeTypeConfig>(raft: &Raft<C>, replica: Replica<u64>) -> Result<bool, String> {
+async fn is_removed(raft: &dyn AnyRaft, replica: Replica<u64>) -> Result<bool, String> {
     let read = raft.ensure_linearizable(ReadPolicy::Follower).await.map_err(|error| error.to_string())?;
-    let mut metrics = raft.metrics();
     // The metrics lag: wait for ones that show the read.
-    let settled = metrics.wait_for(|m| m.applied >= Some(read) && m.membership.log_id <= m.committed).await;
-    settled.map(|m| !m.membership.membership.knows(&replica)).map_err(|_| "the node has ended".to_owned())
+    let settled = raft.wait_for(|m| m.applied >= Some(read) && m.membership.log_id <= m.committed).await;
+    settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has ended".to_owned())
 }
 
 /// Why the leader `me` cannot hand over to the node `to`, or to any other one.
@@ -157,22 +128,18 @@ fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
     }
 }
 
-async fn transfer<C: NodeTypeConfig>(raft: &Raft<C>, to: Option<u64>) -> Outcome {
-    let (me, leader) = {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow();
-        (metrics.id, metrics.current_leader)
-    };
-    if leader == Some(me) && to == Some(me) {
+async fn transfer(raft: &dyn AnyRaft, to: Option<u64>) -> Outcome {
+    let me = raft.replica().node_id;
+    if raft.metrics().leads() && to == Some(me) {
         return Outcome::done(&me);
     }
     match raft.transfer_leader(to).await {
         Ok(()) => Outcome::done(&me),
-        Err(TransferError::Refused(TransferRefused::NoTarget)) => {
-            Outcome::Refused(why_no_target(raft.metrics().borrow().membership.membership.voter_ids(), me, to))
+        Err(CallError::Refused(TransferRefused::NoTarget)) => {
+            Outcome::Refused(why_no_target(raft.metrics().membership.membership.voter_ids(), me, to))
         }
-        Err(error @ TransferError::NotLeader(_)) => Outcome::NotTaken(error.to_string()),
-        Err(error @ TransferError::Refused(_)) => Outcome::Refused(error.to_string()),
+        Err(error @ CallError::NotLeader { .. }) => Outcome::NotTaken(error.to_string()),
+        Err(error @ CallError::Refused(_)) => Outcome::Refused(error.to_string()),
         // The node has failed, or the error is of a newer kind. The order may still take effect.
         Err(error) => Outcome::Unknown(error.to_string()),
     }

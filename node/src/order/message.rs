@@ -1,17 +1,14 @@
 //! What nodes send to each other about an order: its receiver, the order itself, and its outcome.
 
+use std::any::Any;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use openraft_adapters::{ClientSession, SessionError};
+use openraft_client::WriteError;
 use openraft_client::api::Effect;
-use openraft_core::{ChangeMembershipError, Config};
-use openraft_engine::{
-    BasicNode, ChangeRefused, ClusterId, ClusterVersion, HumanTime, LogId, MembershipChange, Replica,
-};
+use openraft_core::Config;
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, LogId, MembershipChange, Replica};
 use serde::{Deserialize, Serialize};
-
-use crate::parts::NodeTypeConfig;
 
 /// The path at which a node receives orders from its peers.
 pub(crate) const ORDER_PATH: &str = "/node/v1/order";
@@ -60,7 +57,7 @@ impl Address {
 /// A request that only the leader can carry out. Add variants only at the end, because nodes of different releases
 /// exchange it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Order<D> {
+pub(crate) enum Order<D = ()> {
     /// A proposal. Answered with its log id and the state machine's reply.
     Write(D),
     /// A change of the members that may be repeated. Answered with the index of the entry that states it, if there was
@@ -87,6 +84,30 @@ pub(crate) enum Order<D> {
     SetTokenRequired(bool),
 }
 
+/// A proposal of the application's type.
+#[derive(Debug)]
+pub(crate) struct Proposal(Box<dyn Any + Send>);
+
+impl Proposal {
+    pub(crate) fn into_inner<D: 'static>(self) -> D {
+        *self.0.downcast().expect("a proposal is written to a replica of its own type")
+    }
+}
+
+/// Whether the leader asks the voters for an answer before a change of the members begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VoterCheck {
+    Ask,
+    Skip,
+}
+
+impl VoterCheck {
+    /// What the flag `force` of a message or a call means.
+    pub(crate) fn skipped_if(force: bool) -> Self {
+        if force { Self::Skip } else { Self::Ask }
+    }
+}
+
 /// The answer to [`Order::ChangeIf`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Changed {
@@ -102,8 +123,30 @@ pub(crate) fn removal(id: u64) -> MembershipChange<u64, BasicNode> {
 }
 
 impl<D> Order<D> {
-    pub(crate) fn change(change: MembershipChange<u64, BasicNode>, force: bool) -> Self {
-        if force { Self::ForceChange(change) } else { Self::Change(change) }
+    pub(crate) fn change(change: MembershipChange<u64, BasicNode>, check: VoterCheck) -> Self {
+        match check {
+            VoterCheck::Ask => Self::Change(change),
+            VoterCheck::Skip => Self::ForceChange(change),
+        }
+    }
+
+    /// The same order, for code that does not know the type of the proposal.
+    pub(crate) fn erased(self) -> Order<Proposal>
+    where
+        D: Send + 'static,
+    {
+        match self {
+            Self::Write(data) => Order::Write(Proposal(Box::new(data))),
+            Self::WriteInSession(session, data) => Order::WriteInSession(session, Proposal(Box::new(data))),
+            Self::Change(change) => Order::Change(change),
+            Self::ForceChange(change) => Order::ForceChange(change),
+            Self::ChangeIf { change, force, membership } => Order::ChangeIf { change, force, membership },
+            Self::Transfer(to) => Order::Transfer(to),
+            Self::RaiseVersion(to) => Order::RaiseVersion(to),
+            Self::OpenSession(client_id) => Order::OpenSession(client_id),
+            Self::IsRemoved(replica) => Order::IsRemoved(replica),
+            Self::SetTokenRequired(required) => Order::SetTokenRequired(required),
+        }
     }
 
     /// Whether the order is idempotent, so that it may be sent again if its outcome is unknown.
@@ -151,45 +194,18 @@ impl Outcome {
     }
 
     /// The encoded answer, or what the outcome means for the caller.
-    pub(crate) fn into_result(self) -> Result<Vec<u8>, crate::WriteError> {
-        use crate::WriteError as Error;
+    pub(crate) fn into_result(self) -> Result<Vec<u8>, WriteError> {
         Err(match self {
             Self::Done(answer) => return Ok(answer),
-            Self::NotTaken(reason) => Error::NotWritten { reason },
-            Self::Overloaded(reason) => Error::Overloaded { reason },
-            Self::Refused(reason) => Error::Refused { reason },
-            Self::Unknown(reason) => Error::OutcomeUnknown { reason },
-            Self::NotInSession(SessionError::ReplyDropped) => Error::ReplyDropped,
-            Self::NotInSession(error) => Error::SessionOver { reason: error.to_string() },
-            Self::NoSessions(reason) => Error::NoSessions { reason },
+            Self::NotTaken(reason) => WriteError::NotWritten { reason },
+            Self::Overloaded(reason) => WriteError::Overloaded { reason },
+            Self::Refused(reason) => WriteError::Refused { reason },
+            Self::Unknown(reason) => WriteError::OutcomeUnknown { reason },
+            Self::NotInSession(SessionError::ReplyDropped) => WriteError::ReplyDropped,
+            Self::NotInSession(error) => WriteError::SessionOver { reason: error.to_string() },
+            Self::NoSessions(reason) => WriteError::NoSessions { reason },
         })
     }
-}
-
-/// The log id of the new membership, or the outcome if the change has failed.
-pub(crate) fn changed<C: NodeTypeConfig, E>(
-    result: Result<Result<LogId<u64>, ChangeMembershipError<C>>, E>,
-    within: Duration,
-) -> Result<LogId<u64>, Outcome> {
-    let Ok(result) = result else {
-        return Err(Outcome::Unknown(format!(
-            "the change of the members has begun and is not finished within {}; the status of the leader shows how \
-             far it is",
-            HumanTime(within)
-        )));
-    };
-    result.map_err(|error| match error {
-        ChangeMembershipError::NotLeader(_)
-        | ChangeMembershipError::Refused(
-            ChangeRefused::InProgress { .. } | ChangeRefused::Transferring { .. },
-        ) => Outcome::NotTaken(error.to_string()),
-        ChangeMembershipError::Refused(ChangeRefused::LeadershipLost) | ChangeMembershipError::Fatal(_) => {
-            Outcome::Unknown(error.to_string())
-        }
-        ChangeMembershipError::Refused(_) => Outcome::Refused(error.to_string()),
-        // After an error of a newer kind, the change may still take effect.
-        _ => Outcome::Unknown(error.to_string()),
-    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Receives an order that another node has forwarded, and checks that it is meant for this replica.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,22 +9,20 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
 use openraft_client::api::POSTCARD;
-use openraft_client::shared::values;
-use openraft_core::Raft;
 use openraft_engine::ClusterId;
 
 use super::message::{Address, GROUP_QUERY, Order, Outcome};
+use crate::erased::raft::AnyRaft;
 use crate::host::Host;
+use crate::host::replica::Replica;
 use crate::http::access::Caller;
 use crate::http::answers::{only_for_nodes, unread};
 use crate::http::bodies::BodyError;
 use crate::order::carry_out::carry_out;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::{RaftNode, WeakNode};
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.
-pub(crate) async fn take_order<C: NodeTypeConfig>(
-    node: WeakNode<C>,
+pub(crate) async fn take_order(
+    node: Weak<Replica>,
     largest: usize,
     caller: Caller,
     request: Request<Incoming>,
@@ -52,16 +51,11 @@ pub(crate) async fn take_order<C: NodeTypeConfig>(
 }
 
 /// Passes the order in `body` to the replica of `group`, or of the node's own group.
-async fn in_group<C: NodeTypeConfig>(
-    node: &RaftNode<C>,
-    group: Option<String>,
-    caller: &Caller,
-    body: &[u8],
-) -> Outcome {
+async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: &[u8]) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-        None => judge(node.host(), node.raft(), node.replica.cluster_id(), caller, body).await,
-        Some(Ok(group)) => match node.groups().and_then(|groups| groups.replica(group)) {
-            Some(replica) => judge(node.host(), &replica.raft, replica.group_id, caller, body).await,
+        None => judge(&node.host, &*node.raft, node.cluster_id(), caller, body).await,
+        Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
+            Some(replica) => judge(&node.host, &*replica.raft, replica.group_id, caller, body).await,
             None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
         },
         Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
@@ -70,14 +64,14 @@ async fn in_group<C: NodeTypeConfig>(
 
 /// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`, whose replica
 /// is `raft`.
-async fn judge<C: NodeTypeConfig>(
-    host: &Host<C>,
-    raft: &Raft<C>,
+async fn judge(
+    host: &Host,
+    raft: &dyn AnyRaft,
     cluster_id: Option<ClusterId>,
     caller: &Caller,
     body: &[u8],
 ) -> Outcome {
-    let not_understood = |cause: String| Outcome::Refused(values::foreign_command::<C::D>(&cause));
+    let not_understood = |cause: String| Outcome::Refused(raft.foreign_command(&cause));
     let (address, order) = match Address::split(body) {
         Ok(taken) => taken,
         Err(cause) => return not_understood(cause),
@@ -93,7 +87,7 @@ async fn judge<C: NodeTypeConfig>(
             host.address
         ));
     }
-    match values::decode::<Order<C::D>>(order) {
+    match raft.decode_order(order) {
         Ok(order) => {
             if !matches!(
                 order,

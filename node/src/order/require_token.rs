@@ -3,26 +3,22 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use openraft_core::{ChangeMembershipError, Raft};
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused, HumanTime, Member, Replica};
-use openraft_network_http::HttpNetwork;
 
-use super::message::{Outcome, changed};
+use super::changed::changed;
+use super::message::Outcome;
 use super::whois;
+use crate::erased::bootstrap::AnyTokenNetwork;
+use crate::erased::error::CallError;
+use crate::erased::raft::AnyRaft;
 use crate::host::Host;
-use crate::parts::NodeTypeConfig;
 
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
 
 /// Carries out [`Order::SetTokenRequired`] on the leader `raft`, in about `within`.
-pub(crate) async fn carry_out<C: NodeTypeConfig>(
-    raft: &Raft<C>,
-    host: &Host<C>,
-    required: bool,
-    within: Duration,
-) -> Outcome {
+pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
     let (begun, me) = (host.env.now(), raft.replica().node_id);
-    let stored = raft.metrics().borrow().membership.clone();
+    let stored = raft.metrics().membership;
     if required {
         let network = match host.open().as_ref().map(|open| open.token_network.clone()) {
             Some(Ok(network)) => network,
@@ -32,7 +28,7 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
         let others = stored.membership.nodes().iter().filter(|(id, _)| **id != me);
         let patience = whois::WITHIN.min(within / 2);
         let asked: Vec<_> =
-            others.map(|(id, member)| objection(host, &network, *id, member, patience)).collect();
+            others.map(|(id, member)| objection(host, &*network, *id, member, patience)).collect();
         let objections: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
         if !objections.is_empty() {
             return Outcome::Refused(not_shown(&objections));
@@ -42,7 +38,7 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
     let left = within.saturating_sub(host.env.now().since(begun));
     match host.env.timeout(left, raft.set_token_required(required, unchanged)).await {
-        Ok(Err(ChangeMembershipError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
+        Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
             Outcome::NotTaken(changed.to_string())
         }
         result => changed(result, within).map_or_else(|outcome| outcome, |_| Outcome::done(&())),
@@ -50,9 +46,9 @@ pub(crate) async fn carry_out<C: NodeTypeConfig>(
 }
 
 /// Why the member `id` has not shown that it sends the token of this node; `None` if it has.
-async fn objection<C: NodeTypeConfig>(
-    host: &Host<C>,
-    network: &HttpNetwork<C>,
+async fn objection(
+    host: &Host,
+    network: &dyn AnyTokenNetwork,
     id: u64,
     member: &Member<u64, BasicNode>,
     within: Duration,

@@ -1,13 +1,17 @@
 //! How a node follows the setting: its server demands the token, or it stops because it has none.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use openraft_core::{Fatal, Raft};
 use openraft_network_http::RaftSlot;
 
 use crate::host::Phase;
+use crate::host::replica::Replica;
 use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+
+/// Tells the server whether to demand the token from other nodes.
+pub(crate) type DemandToken = Box<dyn Fn(bool) + Send>;
 
 /// Makes the server hand out no data without the token while the membership in force requires it, whether or not that names this
 /// node. A node that joins has the whole state before it learns of its admission.
@@ -17,26 +21,26 @@ pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) 
 }
 
 /// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with the node.
-pub(crate) fn demand_when_required<C: NodeTypeConfig>(
-    node: &RaftNode<C>,
-    slot: RaftSlot<C>,
-) -> impl Future<Output = ()> + Send + use<C> {
-    let (raft, token) = (node.raft().clone(), node.host().token.clone());
-    let draining = node.host().reached(Phase::Draining);
+pub(crate) fn demand_when_required(
+    node: &Replica,
+    demand: DemandToken,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (raft, token) = (node.raft.clone(), node.host.token.clone());
+    let draining = node.host.reached(Phase::Draining);
     let mut demanded = node.requires_token();
-    slot.demand_token(demanded);
+    demand(demanded);
     let following = async move {
         loop {
             let plan_changed = token.versions.plan_changed();
             tokio::select! {
                 biased;
-                changed = raft.wait_for_event(|metrics| token.is_demanded(&raft, metrics) != demanded) => match changed {
+                changed = raft.wait_for_event(|metrics| token.is_demanded(&*raft, metrics) != demanded) => match changed {
                     Ok(()) => demanded = !demanded,
                     Err(_) => return,
                 },
                 () = plan_changed => continue,
             }
-            slot.demand_token(demanded);
+            demand(demanded);
             let id = raft.replica().node_id;
             tracing::info!(
                 id,
@@ -56,16 +60,14 @@ pub(crate) fn demand_when_required<C: NodeTypeConfig>(
 
 /// Stops `node`, which has no token, if it learns that it needs one. It may have been restarted without the token before the entry
 /// reached it. The future ends with the node.
-pub(crate) fn stop_when_required<C: NodeTypeConfig>(
-    node: &RaftNode<C>,
-) -> impl Future<Output = ()> + Send + use<C> {
-    let (raft, token, weak) = (node.raft().clone(), node.host().token.clone(), node.downgrade());
-    let closing = node.host().reached(Phase::Closing);
+pub(crate) fn stop_when_required(node: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
+    let (raft, token, weak) = (node.raft.clone(), node.host.token.clone(), Arc::downgrade(node));
+    let closing = node.host.reached(Phase::Closing);
     async move {
         let needed = tokio::select! {
             biased;
             () = closing => false,
-            needed = raft.wait_for_event(|metrics| token.is_stated(&raft, metrics)) => needed.is_ok(),
+            needed = raft.wait_for_event(|metrics| token.is_stated(&*raft, metrics)) => needed.is_ok(),
         };
         if needed && let Some(node) = weak.upgrade() {
             tracing::error!(id = raft.replica().node_id, "{}", Fatal::NoToken);

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::LogId;
-use openraft_network_http::HttpNetwork;
 
 use crate::arrival::versions::Versions;
-use crate::parts::NodeTypeConfig;
+use crate::erased::bootstrap::AnyTokenNetwork;
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
 
 /// The network that sends this node's token to its peers, or why there is none.
-pub(crate) type TokenNetwork<C> = Result<HttpNetwork<C>, &'static str>;
+pub(crate) type TokenNetwork = Result<Arc<dyn AnyTokenNetwork>, &'static str>;
 
 /// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that replica, and its metrics.
-pub(crate) struct Requirement<C: NodeTypeConfig> {
-    pub(super) versions: Arc<Versions<C>>,
+pub(crate) struct Requirement {
+    pub(super) versions: Arc<Versions>,
     /// The membership in force at the start. A store learns only with its next write that an entry is committed, so this one counts
     /// as committed until another is in force.
     found: Option<LogId<u64>>,
@@ -24,14 +24,14 @@ pub(crate) struct Requirement<C: NodeTypeConfig> {
     pub(super) has_stopped_the_node: AtomicBool,
 }
 
-impl<C: NodeTypeConfig> Requirement<C> {
+impl Requirement {
     /// Call this before the server starts.
-    pub(crate) fn new(raft: &Raft<C>, versions: Arc<Versions<C>>, joins: bool) -> Arc<Self> {
-        let found = raft.metrics().borrow().membership.log_id;
+    pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, joins: bool) -> Arc<Self> {
+        let found = raft.metrics().membership.log_id;
         Arc::new(Self { versions, found, joins, has_stopped_the_node: AtomicBool::new(false) })
     }
 
-    pub(super) fn is_demanded(&self, raft: &Raft<C>, metrics: &RaftMetrics<C>) -> bool {
+    pub(super) fn is_demanded(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
         if metrics.membership.log_id == self.found {
             return self.is_stated(raft, metrics);
         }
@@ -41,7 +41,7 @@ impl<C: NodeTypeConfig> Requirement<C> {
 
     /// Like [`is_demanded`](Self::is_demanded), by the membership in force, committed or not. While this holds, a node does not run
     /// without a token.
-    pub(crate) fn is_stated(&self, raft: &Raft<C>, metrics: &RaftMetrics<C>) -> bool {
+    pub(crate) fn is_stated(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
         let stated = &metrics.membership.membership;
         let me = raft.replica();
         // The core does not know of its removal any more if it has started from a snapshot that covers it.

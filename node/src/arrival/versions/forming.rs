@@ -4,25 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use openraft_adapters::{FormReply, FormRequest, FormationNetwork, NetworkError};
+use openraft_adapters::{FormReply, FormRequest, NetworkError};
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
-use openraft_network_http::HttpNetwork;
 
 use super::record::Record;
 use super::{Plan, Versions};
+use crate::erased::bootstrap::{AnyBootstrap, AnyFormationNetwork, AnyTokenNetwork};
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
 
 /// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last agreement on only
 /// when the plan is recorded. So no node votes or leads without it.
-pub(crate) struct AskVersions<C: NodeTypeConfig> {
-    pub(crate) network: Arc<dyn NodeNetwork<C>>,
+pub(crate) struct AskVersions {
+    pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     /// `None` with a network of the application. Only that network can say what it carries: see `RaftNetwork::known_version`.
     pub(crate) forwarder: Option<Forwarder>,
     /// If this node sends a token, it forms no cluster with a node of this release that has none or another one.
-    pub(crate) token_network: Option<HttpNetwork<C>>,
-    pub(crate) versions: Arc<Versions<C>>,
+    pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
+    pub(crate) versions: Arc<Versions>,
     pub(crate) store_id: StoreId,
     pub(crate) cluster_id: ClusterId,
     /// How many other nodes are listed.
@@ -31,7 +30,7 @@ pub(crate) struct AskVersions<C: NodeTypeConfig> {
     pub(crate) known: Mutex<BTreeMap<u64, Option<ClusterVersion>>>,
 }
 
-impl<C: NodeTypeConfig> AskVersions<C> {
+impl AskVersions {
     fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Option<ClusterVersion>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,7 +61,7 @@ impl<C: NodeTypeConfig> AskVersions<C> {
 }
 
 #[async_trait]
-impl<C: NodeTypeConfig> FormationNetwork<C> for AskVersions<C> {
+impl AnyFormationNetwork for AskVersions {
     async fn form(
         &self,
         target: u64,
@@ -73,7 +72,7 @@ impl<C: NodeTypeConfig> FormationNetwork<C> for AskVersions<C> {
             Some(network) => network.compare_token(target, node).await?.is_some(),
             None => false,
         };
-        let reply = self.network.form(target, node, request).await?;
+        let reply = self.bootstrap.ask_to_form(target, node, request).await?;
         if let FormReply::Recorded { from, .. } = reply {
             let was_asked = self.known().get(&target).is_some_and(Option::is_some);
             if !was_asked && from.node_id == target {

@@ -15,12 +15,13 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use openraft_adapters::{Env, Identity};
-use openraft_core::{ChangeMembershipError, Raft, RaftMetrics};
 use openraft_engine::{ChangeRefused, ClusterVersion};
 use tokio::sync::watch;
 
 use self::record::Record;
-use crate::parts::NodeTypeConfig;
+use crate::erased::error::{CallError, ChangeError};
+use crate::erased::metrics::{Metrics, MetricsReader};
+use crate::erased::raft::AnyRaft;
 
 /// The pause before a leader tries again to raise the version.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -36,10 +37,10 @@ enum Plan {
     Ask,
 }
 
-pub(crate) struct Versions<C: NodeTypeConfig> {
+pub(crate) struct Versions {
     env: Env,
     /// Those of the group 0.
-    metrics: watch::Receiver<RaftMetrics<C>>,
+    metrics: MetricsReader,
     /// Where the record is kept. A node with stores of its own keeps the plan only in memory.
     dir: Option<PathBuf>,
     /// `None` if the cluster is not new, or is raised.
@@ -52,13 +53,13 @@ pub(crate) struct Versions<C: NodeTypeConfig> {
     committed: AtomicU16,
 }
 
-impl<C: NodeTypeConfig> Versions<C> {
+impl Versions {
     /// `raft` is the replica of the group 0, whose store has this `identity` and is in `dir`.
-    pub(crate) fn new(env: Env, raft: &Raft<C>, identity: &Identity<u64>, dir: Option<PathBuf>) -> Self {
+    pub(crate) fn new(env: Env, raft: &dyn AnyRaft, identity: &Identity<u64>, dir: Option<PathBuf>) -> Self {
         let record = dir.as_deref().and_then(Record::read).filter(|record| record.is_of(identity));
         Self {
             env,
-            metrics: raft.metrics(),
+            metrics: raft.metrics_reader(),
             dir,
             plan: watch::Sender::new(record.map(|record| Plan::Agreed {
                 version: record.version(),
@@ -82,7 +83,7 @@ impl<C: NodeTypeConfig> Versions<C> {
             Some(Plan::Agreed { version, .. }) => version,
             _ => ClusterVersion::FIRST,
         };
-        agreed.max(self.committed(&self.metrics.borrow()))
+        agreed.max(self.committed(&(self.metrics)()))
     }
 
     /// Whether the cluster has formed with a token, and the entry that requires it may not be committed yet.
@@ -98,7 +99,7 @@ impl<C: NodeTypeConfig> Versions<C> {
     }
 
     /// The version of the cluster, as far as it is committed. It never falls, also not while another membership is uncommitted.
-    fn committed(&self, metrics: &RaftMetrics<C>) -> ClusterVersion {
+    fn committed(&self, metrics: &Metrics) -> ClusterVersion {
         if metrics.membership.log_id <= metrics.committed {
             self.committed.fetch_max(metrics.membership.membership.version().0, Ordering::Relaxed);
         }
@@ -106,7 +107,7 @@ impl<C: NodeTypeConfig> Versions<C> {
     }
 
     /// Follows the plan whenever there is one, until the node ends. `raft` is the replica of the group 0.
-    pub(crate) async fn raise_new_cluster(&self, raft: &Raft<C>) {
+    pub(crate) async fn raise_new_cluster(&self, raft: &dyn AnyRaft) {
         let mut plans = self.plan.subscribe();
         loop {
             let Ok(Some(plan)) = plans.wait_for(Option::is_some).await.map(|plan| *plan) else { return };
@@ -117,18 +118,15 @@ impl<C: NodeTypeConfig> Versions<C> {
     }
 
     /// Returns when the version is raised, or will not be. `None` if the node has ended before.
-    async fn follow(&self, plan: Plan, raft: &Raft<C>) -> Option<()> {
+    async fn follow(&self, plan: Plan, raft: &dyn AnyRaft) -> Option<()> {
         let to = match plan {
             Plan::Agreed { version, .. } => version,
             Plan::Ask => ClusterVersion::NEWEST,
         };
-        let is_over = |m: &RaftMetrics<C>| {
-            self.committed(m) >= to || (plan == Plan::Ask && m.current_leader.is_some_and(|id| id != m.id))
-        };
-        let mut metrics = raft.metrics();
+        let is_over = |m: &Metrics| self.committed(m) >= to || (plan == Plan::Ask && m.follows());
         loop {
-            let due = metrics.wait_for(|m| is_over(m) || m.current_leader == Some(m.id));
-            if due.await.map(|m| is_over(&m)).ok()? {
+            let due = raft.wait_for(|m| is_over(m) || m.leads());
+            if is_over(&due.await?) {
                 return Some(());
             }
             let raised = match plan {
@@ -138,7 +136,7 @@ impl<C: NodeTypeConfig> Versions<C> {
             match Attempt::of(raised) {
                 Attempt::Raised => {
                     // The plan must not end before the core has published the entry: the token would not be demanded in between.
-                    metrics.wait_for(|m| self.committed(m) >= to).await.ok()?;
+                    raft.wait_for(|m| self.committed(m) >= to).await?;
                     return Some(());
                 }
                 Attempt::Impossible => return Some(()),
@@ -153,9 +151,9 @@ impl<C: NodeTypeConfig> Versions<C> {
     ///
     /// # Errors
     /// If it is still on its way. The client should ask again.
-    pub(crate) async fn await_sessions(&self, raft: &Raft<C>, within: Duration) -> Result<(), String> {
-        let has_sessions = |m: &RaftMetrics<C>| m.membership.membership.version() >= ClusterVersion::SESSIONS;
-        if has_sessions(&raft.metrics().borrow()) {
+    pub(crate) async fn await_sessions(&self, raft: &dyn AnyRaft, within: Duration) -> Result<(), String> {
+        let has_sessions = |m: &Metrics| m.membership.membership.version() >= ClusterVersion::SESSIONS;
+        if has_sessions(&raft.metrics()) {
             return Ok(());
         }
         let mut lacks_an_answer = false;
@@ -164,7 +162,7 @@ impl<C: NodeTypeConfig> Versions<C> {
             let _ = self.plan.subscribe().wait_for(Option::is_none).await;
             // A group that is behind its cluster need not wait for the next round of upkeep.
             let to = self.for_groups();
-            while to >= ClusterVersion::SESSIONS && !has_sessions(&raft.metrics().borrow()) {
+            while to >= ClusterVersion::SESSIONS && !has_sessions(&raft.metrics()) {
                 match Attempt::of(raft.raise_version(Some(to)).await) {
                     Attempt::Raised | Attempt::Impossible | Attempt::Ended => break,
                     attempt => lacks_an_answer = attempt == Attempt::LacksAnAnswer,
@@ -207,13 +205,13 @@ enum Attempt {
 }
 
 impl Attempt {
-    fn of<C: NodeTypeConfig, T>(raised: Result<T, ChangeMembershipError<C>>) -> Self {
+    fn of<T>(raised: Result<T, ChangeError>) -> Self {
         match raised {
             Ok(_) => Self::Raised,
-            Err(ChangeMembershipError::Refused(ChangeRefused::MembersBehind { behind, .. })) => {
+            Err(CallError::Refused(ChangeRefused::MembersBehind { behind, .. })) => {
                 if behind.values().all(Option::is_none) { Self::LacksAnAnswer } else { Self::Impossible }
             }
-            Err(ChangeMembershipError::Fatal(_)) => Self::Ended,
+            Err(CallError::Fatal(_)) => Self::Ended,
             Err(_) => Self::NotNow,
         }
     }

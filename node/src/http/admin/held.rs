@@ -1,21 +1,20 @@
-//! The state of the admin routes.
+//! How routes refer to their node.
+
+use std::sync::{Arc, Weak};
 
 use super::error::{AdminError, AdminErrorCode};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::{RaftNode, WeakNode};
+use crate::host::replica::Replica;
 
 /// A weak reference to the node, so that its routes do not keep it alive.
-pub(super) struct Held<C: NodeTypeConfig>(pub(super) WeakNode<C>);
+#[derive(Clone)]
+pub(crate) struct Held(Weak<Replica>);
 
-impl<C: NodeTypeConfig> Clone for Held<C> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
+impl Held {
+    pub(crate) fn of(node: &Arc<Replica>) -> Self {
+        Self(Arc::downgrade(node))
     }
-}
 
-impl<C: NodeTypeConfig> Held<C> {
-    pub(super) fn node(&self) -> Result<RaftNode<C>, AdminError> {
-        let gone = || AdminError::new(AdminErrorCode::Stopped, "the node has ended");
-        self.0.upgrade().ok_or_else(gone)
+    pub(crate) fn node(&self) -> Result<Arc<Replica>, AdminError> {
+        self.0.upgrade().ok_or_else(|| AdminError::new(AdminErrorCode::Stopped, "the node has ended"))
     }
 }

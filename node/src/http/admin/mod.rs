@@ -2,10 +2,12 @@
 
 pub(crate) mod answers;
 pub(crate) mod error;
-mod held;
+pub(crate) mod held;
 mod monitor;
 mod operator;
 pub(crate) mod queries;
+
+use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::{get, post, put};
@@ -13,38 +15,33 @@ use openraft_network_http::Role;
 
 use self::held::Held;
 use super::guards::needing;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::host::replica::Replica;
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The node serves
-    /// them under `/node/v1`. Use this to serve them under another path too: with `routes_for` and [`Role::Monitor`], since each checks
-    /// the role that it needs itself. On a server of your own, they check no credentials. They have no fallbacks, and do not keep
-    /// the node alive.
-    pub fn admin_routes(&self) -> Router {
+impl Replica {
+    /// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
+    pub(crate) fn admin_routes(self: &Arc<Self>) -> Router {
         let reading = Router::new()
-            .route("/status", get(monitor::status::<C>))
-            .route("/members", get(monitor::list::<C>))
-            .route("/groups", get(monitor::groups::<C>))
-            .route("/cluster", get(monitor::cluster::<C>))
-            .route("/cluster/groups", get(monitor::groups_health::<C>))
+            .route("/status", get(monitor::status))
+            .route("/members", get(monitor::list))
+            .route("/groups", get(monitor::groups))
+            .route("/cluster", get(monitor::cluster))
+            .route("/cluster/groups", get(monitor::groups_health))
             .route("/ui", get(monitor::page))
-            .route("/metrics", get(monitor::metrics::<C>))
+            .route("/metrics", get(monitor::metrics))
             .route("/health", get(monitor::health))
-            .route("/ready", get(monitor::ready::<C>));
+            .route("/ready", get(monitor::ready));
         let orders = Router::new()
-            .route("/groups/{group}/discard", post(operator::discard::<C>))
-            .route("/members/{id}", put(operator::add::<C>).delete(operator::remove::<C>))
-            .route("/members/{id}/promote", post(operator::promote::<C>))
-            .route("/members/{id}/replace", post(operator::replace::<C>))
-            .route("/transfer-leader", post(operator::transfer::<C>))
-            .route("/raise-version", post(operator::raise_version::<C>))
-            .route("/require-token", post(operator::require_token::<C>).delete(operator::require_token::<C>))
-            .route("/snapshot", post(operator::snapshot::<C>))
-            .route("/backup", get(operator::backup::<C>));
-        let guarded = |role, routes: Router<Held<C>>| {
-            needing(role, &self.host().gate, routes.with_state(Held(self.downgrade())))
-        };
+            .route("/groups/{group}/discard", post(operator::discard))
+            .route("/members/{id}", put(operator::add).delete(operator::remove))
+            .route("/members/{id}/promote", post(operator::promote))
+            .route("/members/{id}/replace", post(operator::replace))
+            .route("/transfer-leader", post(operator::transfer))
+            .route("/raise-version", post(operator::raise_version))
+            .route("/require-token", post(operator::require_token).delete(operator::require_token))
+            .route("/snapshot", post(operator::snapshot))
+            .route("/backup", get(operator::backup));
+        let guarded =
+            |role, routes: Router<Held>| needing(role, &self.host.gate, routes.with_state(Held::of(self)));
         guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
     }
 }

@@ -18,11 +18,8 @@ use crate::observe::group_info::GroupInfo;
 use crate::observe::metrics::PROMETHEUS;
 use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
 use crate::observe::status::members;
-use crate::parts::NodeTypeConfig;
 
-pub(super) async fn status<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<NodeStatus>, AdminError> {
+pub(super) async fn status(State(held): State<Held>) -> Result<Json<NodeStatus>, AdminError> {
     let mut status = held.node()?.status();
     if !may_name_peers() {
         status.leader_address = None;
@@ -31,30 +28,24 @@ pub(super) async fn status<C: NodeTypeConfig>(
     Ok(Json(status))
 }
 
-pub(super) async fn list<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<Vec<MemberStatus>>, AdminError> {
+pub(super) async fn list(State(held): State<Held>) -> Result<Json<Vec<MemberStatus>>, AdminError> {
     let node = held.node()?;
-    let metrics = node.raft().metrics();
-    Ok(Json(members(&metrics.borrow())))
+    let metrics = node.raft.metrics();
+    Ok(Json(members(&metrics)))
 }
 
-pub(super) async fn groups<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<Vec<GroupInfo>>, AdminError> {
+pub(super) async fn groups(State(held): State<Held>) -> Result<Json<Vec<GroupInfo>>, AdminError> {
     Ok(Json(held.node()?.group_list()))
 }
 
 /// The status of every node.
-pub(super) async fn cluster<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<Vec<FoundNode>>, AdminError> {
+pub(super) async fn cluster(State(held): State<Held>) -> Result<Json<Vec<FoundNode>>, AdminError> {
     Ok(Json(held.node()?.cluster_status().await))
 }
 
 /// The state of the groups of all members.
-pub(super) async fn groups_health<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn groups_health(
+    State(held): State<Held>,
     uri: Uri,
 ) -> Result<Json<GroupsHealth>, AdminError> {
     let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
@@ -77,7 +68,7 @@ pub(super) async fn page() -> Response {
     (headers, include_str!("ui.html")).into_response()
 }
 
-pub(super) async fn metrics<C: NodeTypeConfig>(State(held): State<Held<C>>) -> Result<Response, AdminError> {
+pub(super) async fn metrics(State(held): State<Held>) -> Result<Response, AdminError> {
     let text = held.node()?.prometheus();
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }
@@ -88,9 +79,7 @@ pub(super) async fn health() -> Json<HealthAnswer> {
 }
 
 /// The node can serve reads and writes.
-pub(super) async fn ready<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<HealthAnswer>, AdminError> {
+pub(super) async fn ready(State(held): State<Held>) -> Result<Json<HealthAnswer>, AdminError> {
     let node = held.node()?;
     match node.check_ready().await {
         Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),

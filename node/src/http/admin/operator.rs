@@ -19,12 +19,12 @@ use super::queries::{
     BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, id_of, new_node, query, to, transfer_target,
 };
 use crate::backup::BackupError;
+use crate::host::replica::Replica;
 use crate::members::removal::Removal;
 use crate::members::replacement::Replacement;
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::order::message::{Order, VoterCheck};
 
-impl<C: NodeTypeConfig> RaftNode<C> {
+impl Replica {
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
     fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
         let (code, reason) = (error.code(), error.into_reason());
@@ -46,19 +46,19 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 }
 
 /// Adds a node with the given store, or changes the address of a member.
-pub(super) async fn add<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn add(
+    State(held): State<Held>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let id = id_of(id)?;
     let new = new_node(&uri)?;
-    change(&held, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), false).await
+    change(&held, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), VoterCheck::Ask).await
 }
 
 /// Removes a node, a voter or not.
-pub(super) async fn remove<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn remove(
+    State(held): State<Held>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
@@ -71,8 +71,8 @@ pub(super) async fn remove<C: NodeTypeConfig>(
 }
 
 /// Lets a node come back with a new store.
-pub(super) async fn replace<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn replace(
+    State(held): State<Held>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<Replacement>, AdminError> {
@@ -85,8 +85,8 @@ pub(super) async fn replace<C: NodeTypeConfig>(
 
 /// Drops this node's replica of a group.
 #[cfg(feature = "sled")]
-pub(super) async fn discard<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn discard(
+    State(held): State<Held>,
     group: Id,
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
@@ -106,63 +106,56 @@ pub(super) async fn discard<C: NodeTypeConfig>(
 }
 
 #[cfg(not(feature = "sled"))]
-pub(super) async fn discard<C: NodeTypeConfig>(_: State<Held<C>>) -> AdminError {
-    AdminError::new(AdminErrorCode::ChangeRefused, crate::app::groups::DISCARDS_ITSELF)
+pub(super) async fn discard(_: State<Held>) -> AdminError {
+    AdminError::new(AdminErrorCode::ChangeRefused, crate::host::DISCARDS_ITSELF)
 }
 
 /// Makes a voter of a learner that has caught up.
-pub(super) async fn promote<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn promote(
+    State(held): State<Held>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let id = id_of(id)?;
     let ForceQuery { force } = query(&uri, "?force=true")?;
-    change(&held, MembershipChange::AddVoters(BTreeSet::from([id])), force).await
+    change(&held, MembershipChange::AddVoters(BTreeSet::from([id])), VoterCheck::skipped_if(force)).await
 }
 
-async fn change<C: NodeTypeConfig>(
-    held: &Held<C>,
+async fn change(
+    held: &Held,
     change: MembershipChange<u64, BasicNode>,
-    force: bool,
+    check: VoterCheck,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let node = held.node()?;
-    let changed = match force {
-        true => node.force_change_members(change).await,
-        false => node.change_members(change).await,
-    };
-    match changed {
+    match node.change_unless_needed(change, check).await {
         Ok(log_index) => Ok(Json(MembersAnswer { log_index })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
     }
 }
 
-pub(super) async fn transfer<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-    uri: Uri,
-) -> Result<Json<TransferAnswer>, AdminError> {
+pub(super) async fn transfer(State(held): State<Held>, uri: Uri) -> Result<Json<TransferAnswer>, AdminError> {
     let to = transfer_target(&uri)?;
     let node = held.node()?;
-    match node.transfer_leader(to).await {
+    match node.order(Order::Transfer(to)).await {
         Ok(from) => Ok(Json(TransferAnswer { from })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::TransferFailed)),
     }
 }
 
-pub(super) async fn raise_version<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn raise_version(
+    State(held): State<Held>,
     uri: Uri,
 ) -> Result<Json<VersionAnswer>, AdminError> {
     let to = to(&uri, "VERSION")?.map(ClusterVersion);
     let node = held.node()?;
-    match node.raise_version(to).await {
+    match node.order::<ClusterVersion>(Order::RaiseVersion(to)).await {
         Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
     }
 }
 
-pub(super) async fn require_token<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
+pub(super) async fn require_token(
+    State(held): State<Held>,
     method: Method,
     uri: Uri,
 ) -> Result<Json<TokenAnswer>, AdminError> {
@@ -180,10 +173,7 @@ pub(super) async fn require_token<C: NodeTypeConfig>(
 }
 
 /// The state of the application, from the node that is asked.
-pub(super) async fn backup<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-    uri: Uri,
-) -> Result<Response, AdminError> {
+pub(super) async fn backup(State(held): State<Held>, uri: Uri) -> Result<Response, AdminError> {
     let BackupQuery { stale } = query(&uri, "?stale=true")?;
     let node = held.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
@@ -218,17 +208,12 @@ pub(super) async fn backup<C: NodeTypeConfig>(
 }
 
 /// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.
-pub(super) async fn snapshot<C: NodeTypeConfig>(
-    State(held): State<Held<C>>,
-) -> Result<Json<SnapshotAnswer>, AdminError> {
+pub(super) async fn snapshot(State(held): State<Held>) -> Result<Json<SnapshotAnswer>, AdminError> {
     let node = held.node()?;
-    let ordered = node.raft().trigger().snapshot().await;
+    let ordered = node.raft.trigger_snapshot().await;
     let ordered = ordered.map_err(|fatal| AdminError::new(AdminErrorCode::Stopped, fatal.to_string()))?;
-    let (applied, held) = {
-        let metrics = node.raft().metrics();
-        let metrics = metrics.borrow();
-        (metrics.applied.index(), metrics.snapshot.index())
-    };
+    let metrics = node.raft.metrics();
+    let (applied, held) = (metrics.applied.index(), metrics.snapshot.index());
     let message = match (ordered, held) {
         (true, _) => "a snapshot is being made; the status shows when it is done".to_owned(),
         (false, Some(held)) if applied == Some(held) => {
@@ -237,7 +222,7 @@ pub(super) async fn snapshot<C: NodeTypeConfig>(
         (false, _) => "one is being made or received already, or nothing was applied yet".to_owned(),
     };
     Ok(Json(SnapshotAnswer {
-        node: node.replica().node_id,
+        node: node.raft.replica().node_id,
         ordered,
         message,
         applied_index: applied,

@@ -8,15 +8,14 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::{FutureExt, join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::holdings::{HeldReplica, Holdings};
 use super::misfit::advice_for_groups;
 use super::sets::{is_quorum, named};
-use crate::parts::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::host::replica::Replica;
 
 /// How long a member may take to answer, unless the caller has less time.
 pub(crate) const CENSUS_WITHIN: Duration = Duration::from_secs(2);
@@ -193,9 +192,9 @@ impl GroupsHealth {
     }
 }
 
-impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Asks all members for their groups at once, and waits `within` for them at most.
-    pub async fn groups_health(&self, within: Duration) -> GroupsHealth {
+impl Replica {
+    /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
+    pub(crate) async fn groups_health(&self, within: Duration) -> GroupsHealth {
         self.census(None, within).await.health()
     }
 
@@ -205,34 +204,39 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     }
 
     /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member has this id.
-    pub(crate) async fn census(&self, also: Option<(u64, &str)>, within: Duration) -> Census {
-        let own = self.holdings();
-        let (me, cluster_id) = (own.id, own.cluster_id);
-        let members = self.members_now().members.into_iter().map(|(id, (_, address))| (id, address));
-        let also = also.map(|(id, address)| (id, address.to_owned()));
-        let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
-        addresses.extend(members);
-        addresses.remove(&me);
-        let asked = addresses.into_iter().map(|(id, address)| {
-            async move {
-                let asked = Holdings::at(&self.host().forwarder, &address);
-                let found = self.host().env.timeout(within, asked).await.ok()??;
-                // A node that has lost its disk is in no cluster yet.
-                let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
-                (found.id == id && is_ours).then_some((id, found))
-            }
-            .boxed()
-        });
-        let answers =
-            join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().chain([(me, own)]).collect();
-        // Read again, so that the membership is not older than an answer.
-        Census { answers, ..self.members_now() }
+    pub(crate) fn census<'a>(
+        &'a self,
+        also: Option<(u64, &'a str)>,
+        within: Duration,
+    ) -> BoxFuture<'a, Census> {
+        Box::pin(async move {
+            let own = self.holdings();
+            let (me, cluster_id) = (own.id, own.cluster_id);
+            let members = self.members_now().members.into_iter().map(|(id, (_, address))| (id, address));
+            let also = also.map(|(id, address)| (id, address.to_owned()));
+            let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
+            addresses.extend(members);
+            addresses.remove(&me);
+            let asked = addresses.into_iter().map(|(id, address)| {
+                async move {
+                    let asked = Holdings::at(&self.host.forwarder, &address);
+                    let found = self.host.env.timeout(within, asked).await.ok()??;
+                    // A node that has lost its disk is in no cluster yet.
+                    let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
+                    (found.id == id && is_ours).then_some((id, found))
+                }
+                .boxed()
+            });
+            let answers =
+                join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().chain([(me, own)]).collect();
+            // Read again, so that the membership is not older than an answer.
+            Census { answers, ..self.members_now() }
+        })
     }
 
     /// A census without answers.
     fn members_now(&self) -> Census {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.raft.metrics();
         let membership = &metrics.membership.membership;
         let members =
             membership.nodes().iter().map(|(id, member)| (*id, (member.store_id, member.node.addr.clone())));

@@ -1,0 +1,104 @@
+//! The first step of a start: it checks the settings, and binds the node's ports.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use futures::future::BoxFuture;
+use openraft_engine::BasicNode;
+use openraft_network_http::{Dns, Listeners, Resolver, Role, TlsMode};
+use tokio::net::TcpListener;
+
+use super::check;
+use super::settings::Settings;
+use crate::error::StartError;
+
+/// Where a node is.
+pub(super) struct Addresses {
+    pub(super) listens_at: String,
+    /// Where the other nodes reach it.
+    pub(super) advertised: String,
+    /// The nodes that form the cluster. Empty if this node joins.
+    pub(super) list: BTreeMap<u64, BasicNode>,
+}
+
+impl Settings {
+    /// Checks the settings, and listens.
+    pub(super) fn bind(&mut self, id: u64) -> BoxFuture<'_, Result<(Listeners, Addresses), StartError>> {
+        Box::pin(async move {
+            self.validate()?;
+            if self.cluster.is_empty() == self.join.is_empty() {
+                return Err(StartError::Incomplete(
+                "give either cluster(), to form a new one, or join(), to become a member of one that exists"
+                    .to_owned(),
+            ));
+            }
+            let list = check::list(id, mem::take(&mut self.cluster))?;
+            if !check::is_exact_in_json(id) {
+                tracing::warn!(
+                    id,
+                    "many programs round numbers in JSON above 9007199254740992: with a smaller id, scripts cannot confuse this node \
+                 with another"
+                );
+            }
+            let given = list.get(&id).map(|node| node.addr.clone()).or(self.advertise.take());
+            let (listener, listens_at) =
+                listen(self.listener.take(), self.listen.take().or(given.clone())).await?;
+            let advertised = given.unwrap_or_else(|| listens_at.clone());
+            check::reachable(&format!("node {id}"), &advertised)?;
+            check::members(&advertised, &self.join)?;
+            let mut listeners = Listeners::new(listener);
+            for (address, highest) in self.listen_also.clone() {
+                let (listener, address) = listen(None, Some(address)).await?;
+                tracing::info!(id, listen = %address, "a further address serves the roles up to {highest}");
+                listeners = listeners.and(listener, highest);
+            }
+            Ok((listeners, Addresses { listens_at, advertised, list }))
+        })
+    }
+
+    fn validate(&self) -> Result<(), StartError> {
+        check::runtime()?;
+        self.config.validate()?;
+        if let Some(role) =
+            self.token.as_ref().map(|token| token.own_role()).filter(|role| *role != Role::Node)
+        {
+            return Err(StartError::Incomplete(format!(
+                "a node sends the first token of its file to its peers, and this one has the role {role}: write the token of \
+                 the nodes into the first line"
+            )));
+        }
+        if self.tls.as_ref().is_some_and(|tls| tls.has_roles() && tls.present_mode() != TlsMode::Require) {
+            let reason = "roles for certificates need the TLS mode `require`: finish the change to TLS first";
+            return Err(StartError::Incomplete(reason.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the listener and its address. A host name is kept, because other nodes and the condition for admission use
+/// it. Port 0 is replaced by the real port.
+async fn listen(
+    listener: Option<TcpListener>,
+    listen: Option<String>,
+) -> Result<(TcpListener, String), StartError> {
+    let failed = |address: &str, source| StartError::Listen { address: address.to_owned(), source };
+    let (listener, listen) = match (listener, listen) {
+        (Some(listener), listen) => (listener, listen.unwrap_or_else(|| ":0".to_owned())),
+        (None, Some(listen)) => {
+            check::listens(&listen)?;
+            // Unlike a lookup by tokio, this one does not keep the program from ending if it hangs.
+            let found = Dns.resolve(&listen).await.map_err(|source| failed(&listen, source))?;
+            (TcpListener::bind(&found[..]).await.map_err(|source| failed(&listen, source))?, listen)
+        }
+        (None, None) => {
+            return Err(StartError::Incomplete(
+                "a node that joins must be told by listen() where the others find it".to_owned(),
+            ));
+        }
+    };
+    if listen.ends_with(":0") {
+        let bound = listener.local_addr().map_err(|source| failed(&listen, source))?;
+        return Ok((listener, bound.to_string()));
+    }
+    Ok((listener, listen))
+}

@@ -1,0 +1,332 @@
+//! `Starting`: the steps of a start that do not depend on the application's types.
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft_adapters::{Env, Identity, TaskHandle, panic_text};
+use openraft_core::Fatal;
+use openraft_engine::BasicNode;
+use openraft_multi::Standing;
+#[cfg(feature = "routes")]
+use openraft_network_http::Role;
+use openraft_network_http::{Tls, TlsMode};
+use tokio::sync::{oneshot, watch};
+
+use super::bind::Addresses;
+use super::check;
+use super::early::Early;
+use super::network::AnyNetwork;
+use super::port::Port;
+use super::settings::Settings;
+use crate::arrival::rejoining::{Note, Rejoining};
+use crate::arrival::task::{Arrival, Surroundings};
+use crate::arrival::versions::Versions;
+use crate::arrival::waiting::Waiting;
+use crate::dials::knowledge::Dials;
+use crate::erased::bootstrap::AnyBootstrap;
+use crate::erased::groups::AnyGroups;
+use crate::erased::raft::AnyRaft;
+use crate::error::StartError;
+use crate::host::replica::{OwnGroup, Replica, WhichGroup};
+use crate::host::{Host, Open, Phase, ServerTask};
+use crate::http::access::Gate;
+use crate::http::access::origins::Origins;
+use crate::http::bodies;
+use crate::http::bodies::room::Room;
+use crate::http::served::Served;
+use crate::observe::counters::Counters;
+use crate::observe::report::{DiskCounters, NodeStatus};
+use crate::order::forward::Forwarder;
+use crate::order::message::largest_order;
+use crate::token::enforcement::{self, DemandToken};
+use crate::token::requirement::Requirement;
+
+/// A node whose ports are bound and whose store is open.
+pub(super) struct Starting {
+    pub(super) id: u64,
+    pub(super) settings: Settings,
+    pub(super) addresses: Addresses,
+    pub(super) env: Env,
+    pub(super) dials: Dials,
+    cluster_name: String,
+    /// If there is one, the node joins again.
+    note: Option<Note>,
+    rejoining: Arc<Rejoining>,
+    gate: Arc<Gate>,
+}
+
+/// The parts of a node that run, before they are put together.
+pub(super) struct Running {
+    pub(super) raft: Arc<dyn AnyRaft>,
+    pub(super) groups: Option<Arc<dyn AnyGroups>>,
+    pub(super) bootstrap: Arc<dyn AnyBootstrap>,
+    pub(super) network: AnyNetwork,
+    pub(super) disk: DiskCounters,
+    pub(super) versions: Arc<Versions>,
+    pub(super) token: Arc<Requirement>,
+}
+
+/// The task that forms or joins the cluster, and what it reports.
+struct Arriving {
+    task: TaskHandle,
+    standing: watch::Receiver<Standing>,
+    waiting: Waiting,
+}
+
+impl Starting {
+    /// `dir` is the directory of the node, if it has opened its store itself.
+    pub(super) fn new(
+        id: u64,
+        mut settings: Settings,
+        addresses: Addresses,
+        cluster_name: String,
+        dir: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        let note = read_note(dir.as_deref())?;
+        if let Some(tls) = &settings.tls {
+            tls.check_cluster_name(&cluster_name)
+                .map_err(|error| StartError::Incomplete(error.to_string()))?;
+            tls.used_by_node(id, &cluster_name, &addresses.advertised);
+        }
+        let env = settings.env.take().unwrap_or_else(Env::tokio);
+        let (gate, rejoining) = (settings.gate(&env, &addresses), Rejoining::new(dir, settings.promote));
+        Ok(Self {
+            id,
+            settings,
+            addresses,
+            env,
+            dials: Dials::default(),
+            cluster_name,
+            note,
+            rejoining,
+            gate,
+        })
+    }
+
+    /// This node, as the others reach it.
+    pub(super) fn me(&self) -> BasicNode {
+        BasicNode::new(self.addresses.advertised.clone())
+    }
+
+    /// The certificates, as the server uses them.
+    pub(super) fn server_tls(&self) -> Option<Tls> {
+        self.settings.tls.clone().map(|tls| tls.open_to_probes(self.settings.probes.open()))
+    }
+
+    /// The nodes with which this one may form a cluster. A node that joins again helps nobody to form one.
+    pub(super) fn founders(&self) -> BTreeMap<u64, BasicNode> {
+        if self.note.is_some() { BTreeMap::new() } else { self.addresses.list.clone() }
+    }
+
+    /// What answers while the start waits for a snapshot because of `cause`.
+    pub(super) fn early(&self, cause: watch::Receiver<String>) -> Early {
+        let status = NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() };
+        Early { gate: self.gate.clone(), cause, status }
+    }
+
+    /// What the replica `raft` of the group 0 knows of the cluster's version and of its token. `is_set_back` is what its log says.
+    ///
+    /// # Errors
+    /// If the cluster requires the token, and this node has none.
+    pub(super) fn versions_and_token(
+        &self,
+        raft: &dyn AnyRaft,
+        identity: &Identity<u64>,
+        is_set_back: bool,
+    ) -> Result<(Arc<Versions>, Arc<Requirement>), StartError> {
+        let versions = Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.clone());
+        let versions = Arc::new(if is_set_back { versions.of_an_old_cluster() } else { versions });
+        // A node without a membership may be told to join later.
+        let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
+        let token = Requirement::new(raft, versions.clone(), joins);
+        if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
+            return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });
+        }
+        Ok((versions, token))
+    }
+
+    /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result is dropped.
+    pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
+        let Arriving { task, standing, waiting } = self.arrive(&running);
+        let forwarder = self.forwarder(&running.network);
+        let Running { raft, groups, bootstrap, network, disk, versions, token } = running;
+        let counters = Counters::new();
+        let open = Open {
+            bootstrap,
+            arriving: task,
+            _leaders: counters.watch_leaders(&*raft),
+            groups,
+            token_network: network.with_token,
+            server: None,
+        };
+        let host = Arc::new(Host {
+            env: self.env.clone(),
+            config: self.settings.config.clone(),
+            address: self.addresses.advertised.clone(),
+            cluster_name: self.cluster_name.clone(),
+            started: self.env.now(),
+            troubles: network.troubles,
+            traffic: network.traffic,
+            counters,
+            tls: self.settings.tls.clone(),
+            transfers: network.transfers,
+            disk,
+            // A leader uses this half of the budget for what it sends to its followers.
+            forwarder: forwarder.with_room(self.settings.config.memory_budget_bytes / 2),
+            dials: self.dials.clone(),
+            gate: self.gate.clone(),
+            room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
+            versions,
+            rejoining: self.rejoining.clone(),
+            removing: tokio::sync::Mutex::new(()),
+            token,
+            phase: watch::Sender::new(Phase::Running),
+            open: Mutex::new(Some(open)),
+        });
+        let own = OwnGroup { listed: self.addresses.list.clone(), details: self.settings.details.clone() };
+        let node = Arc::new(Replica { host, raft, standing, arrival: waiting, of: WhichGroup::Own(own) });
+        // On a network of the program's own, an address need not be one that this node can dial.
+        if network.is_http {
+            node.start_dialling();
+        }
+        node
+    }
+
+    /// Call this before the server starts, because the answers to forming peers depend on it.
+    fn arrive(&mut self, running: &Running) -> Arriving {
+        let Running { raft, bootstrap, network, .. } = running;
+        let note = self.note.take();
+        let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
+        if raft.is_initialized() {
+            bootstrap.set_formed();
+            if let Some(reason) = check::unused(list, join, &raft.metrics().membership.membership) {
+                tracing::info!(id, "{reason}");
+            }
+        }
+        let arrival = match note {
+            Some(note) => Arrival::Joining(note.joining(&**bootstrap, self.me())),
+            None if join.is_empty() => Arrival::Forming,
+            None => Arrival::Joining(bootstrap.joining(self.me(), join.clone(), self.settings.promote)),
+        };
+        let waiting = match &arrival {
+            Arrival::Forming => Waiting::Forming(bootstrap.status(), list.clone()),
+            Arrival::Joining(joining) => Waiting::Joining(joining.waiting()),
+        };
+        let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node);
+        let context = Surroundings {
+            raft: raft.clone(),
+            bootstrap: bootstrap.clone(),
+            env: self.env.clone(),
+            me: self.me(),
+            given: others.chain(join).cloned().collect(),
+            forwarder: self.forwarder(network),
+            groups: running.groups.clone(),
+            rejoining: self.rejoining.clone(),
+            versions: running.versions.clone(),
+            over_http: network.is_http,
+            token_network: network.with_token.clone().ok(),
+        };
+        let (report, standing) = watch::channel(context.standing());
+        let arriving =
+            or_end(raft.clone(), "forming or joining the cluster", context.arrive(arrival, report));
+        Arriving { task: self.env.spawn("arrival", arriving), standing, waiting }
+    }
+
+    fn forwarder(&self, network: &AnyNetwork) -> Forwarder {
+        Forwarder::new(self.env.clone(), network.dialer.clone(), self.settings.token.clone())
+    }
+
+    /// Makes the routes of `node`.
+    pub(super) fn port(&mut self, node: &Arc<Replica>) -> Port {
+        #[cfg(feature = "routes")]
+        let rest = {
+            let settings = &mut self.settings;
+            // The file of the token may get a line for a monitor while the node runs.
+            let has_monitors = settings.token.is_some()
+                || settings.tls.as_ref().is_some_and(Tls::has_roles)
+                || settings.listen_also.iter().any(|(_, highest)| !highest.includes(Role::Client));
+            std::mem::take(&mut settings.routes).router(node, has_monitors)
+        };
+        #[cfg(not(feature = "routes"))]
+        let rest = crate::http::bare::Bare::new(node);
+        Port::Running(Served::new(node, rest))
+    }
+
+    /// Starts the task that enforces the token, and then that of the server, which runs `serving`.
+    pub(super) fn serve(self, node: &Arc<Replica>, demand: DemandToken, serving: BoxFuture<'static, ()>) {
+        let Self { id, settings, addresses, env, .. } = self;
+        match settings.token {
+            Some(_) => env.spawn("token", enforcement::demand_when_required(node, demand)),
+            None => env.spawn("token", enforcement::stop_when_required(node)),
+        };
+        let (report, ended) = oneshot::channel();
+        let serving = or_end(node.raft.clone(), "the server", serving);
+        let task = env.spawn("server", async move {
+            serving.await;
+            // The receiver may have been dropped.
+            let _ = report.send(());
+        });
+        if let Some(open) = node.host.open().as_mut() {
+            open.server = Some(ServerTask { task, ended });
+        }
+        tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node answers");
+        tracing::info!(id, "{}", open_to(settings.tls.as_ref(), settings.token.is_some()));
+    }
+}
+
+impl Settings {
+    fn gate(&self, env: &Env, addresses: &Addresses) -> Arc<Gate> {
+        let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require);
+        let unguarded_at = (self.token.is_none() && !requires_tls).then(|| addresses.advertised.clone());
+        Arc::new(Gate {
+            env: env.clone(),
+            token: self.token.clone(),
+            probes: self.probes.clone(),
+            origins: Origins { trusted: self.trusted_origins.clone(), unguarded_at },
+            largest: largest_order(&self.config),
+        })
+    }
+}
+
+/// The note by which the node joins its cluster again, if its directory has one.
+fn read_note(dir: Option<&Path>) -> Result<Option<Note>, StartError> {
+    let Some(dir) = dir else { return Ok(None) };
+    Note::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
+}
+
+/// Describes who may use the node, for the log.
+fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
+    match (tls.map(Tls::present_mode), token) {
+        (Some(TlsMode::Require), false) => "only holders of a certificate of the CA can use this node",
+        (Some(TlsMode::Require), true) => {
+            "only holders of a certificate of the CA and the token can use this node"
+        }
+        (_, true) => {
+            "only holders of the token can read and change the data and the members; but plain text is accepted: whoever can read \
+             the network can read the token. Unless the cluster requires the token (`raftctl require-token`), whoever reaches this \
+             address can take part as a node"
+        }
+        (None, false) => {
+            "there is no TLS and no token: whoever reaches this address can read and change the data and the members, and \
+             take part as a node"
+        }
+        (Some(TlsMode::Accept | TlsMode::Prefer), false) => {
+            "plain text is still accepted besides TLS: until it is refused, whoever reaches this address can read and change \
+             the data and the members, and take part as a node"
+        }
+    }
+}
+
+/// Runs a task that the node needs. If it panics, the node is shut down.
+async fn or_end(raft: Arc<dyn AnyRaft>, what: &str, task: impl Future<Output = ()>) {
+    if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
+        let (id, panic) = (raft.replica().node_id, panic_text(&*panic));
+        tracing::error!(id, panic, "{what} has panicked: the node ends");
+        // It may have ended already.
+        let _ = raft.shutdown().await;
+    }
+}

@@ -1,0 +1,88 @@
+//! `AnyGroups`: the replicas that a node has besides that of the group 0.
+
+use std::any::Any;
+#[cfg(feature = "sled")]
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use openraft_core::Fatal;
+use openraft_engine::ClusterId;
+#[cfg(feature = "sled")]
+use openraft_multi::GroupError;
+use openraft_multi::{GroupReplica, GroupStatus, MultiRaft, Standing};
+use tokio::sync::watch;
+
+use super::raft::AnyRaft;
+#[cfg(feature = "sled")]
+use crate::offline::discarding::ReplicaCopy;
+use crate::parts::NodeTypeConfig;
+
+/// A [`GroupStatus`].
+pub(crate) enum AnyGroupStatus {
+    Running(AnyGroupReplica),
+    Failed { reason: String },
+    Destroyed,
+}
+
+/// A [`GroupReplica`], which explains the fields.
+pub(crate) struct AnyGroupReplica {
+    pub(crate) raft: Arc<dyn AnyRaft>,
+    pub(crate) group_id: Option<ClusterId>,
+    pub(crate) standing: watch::Receiver<Standing>,
+    pub(crate) waiting: watch::Receiver<String>,
+    pub(crate) failure: Option<Fatal>,
+}
+
+impl AnyGroupReplica {
+    fn of<C: NodeTypeConfig>(replica: GroupReplica<C>) -> Self {
+        let failure = replica.failure();
+        let GroupReplica { raft, group_id, standing, waiting, .. } = replica;
+        Self { raft: Arc::new(raft), group_id, standing, waiting, failure }
+    }
+}
+
+/// A [`MultiRaft`], which explains the methods.
+#[async_trait]
+pub(crate) trait AnyGroups: Any + Send + Sync {
+    fn replica(&self, group: u64) -> Option<AnyGroupReplica>;
+    fn groups(&self) -> Vec<(u64, AnyGroupStatus)>;
+    fn revision(&self) -> u64;
+    async fn tell_address(&self);
+    #[cfg(feature = "sled")]
+    async fn discard(&self, copy: ReplicaCopy) -> Result<PathBuf, GroupError>;
+    async fn shutdown(&self);
+}
+
+#[async_trait]
+impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
+    fn replica(&self, group: u64) -> Option<AnyGroupReplica> {
+        MultiRaft::replica(self, group).map(AnyGroupReplica::of)
+    }
+
+    fn groups(&self) -> Vec<(u64, AnyGroupStatus)> {
+        let erased = |status| match status {
+            GroupStatus::Running(replica) => AnyGroupStatus::Running(AnyGroupReplica::of::<C>(replica)),
+            GroupStatus::Failed { reason } => AnyGroupStatus::Failed { reason },
+            _ => AnyGroupStatus::Destroyed,
+        };
+        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(status))).collect()
+    }
+
+    fn revision(&self) -> u64 {
+        MultiRaft::revision(self)
+    }
+
+    async fn tell_address(&self) {
+        MultiRaft::tell_address(self).await;
+    }
+
+    #[cfg(feature = "sled")]
+    async fn discard(&self, copy: ReplicaCopy) -> Result<PathBuf, GroupError> {
+        MultiRaft::discard(self, copy.group, move |log, snapshots| copy.make(log, snapshots)).await
+    }
+
+    async fn shutdown(&self) {
+        MultiRaft::shutdown(self).await;
+    }
+}

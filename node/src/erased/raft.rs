@@ -1,0 +1,272 @@
+//! `AnyRaft`: the handle of one replica's Raft.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use openraft_adapters::{ClientSession, Snapshot, SnapshotSource, StorageError};
+use openraft_client::shared::values;
+use openraft_core::{
+    Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotFailure, WriteError, WriteTimes,
+};
+use openraft_engine::{
+    BasicNode, ChangePrecondition, ClusterVersion, LogId, MembershipChange, Replica, SnapshotMeta,
+    TransferRefused,
+};
+
+use super::error::{CallError, ChangeError, TooManyReads};
+use super::metrics::{Metrics, MetricsReader};
+use crate::order::message::{Order, Outcome, Proposal, VoterCheck};
+use crate::parts::NodeTypeConfig;
+
+pub(crate) type Condition<'a> = &'a mut (dyn FnMut(&Metrics) -> bool + Send);
+
+/// A [`Snapshot`].
+pub(crate) struct AnySnapshot {
+    pub(crate) meta: SnapshotMeta<u64, BasicNode>,
+    pub(crate) source: Box<dyn SnapshotSource>,
+}
+
+/// A [`Raft`], which explains the methods that have the same name there.
+#[async_trait]
+pub(crate) trait AnyRaft: Any + Send + Sync {
+    fn replica(&self) -> Replica<u64>;
+    fn is_initialized(&self) -> bool;
+    fn requires_token(&self) -> bool;
+    fn write_times(&self) -> WriteTimes;
+    fn snapshot_failure(&self) -> Option<SnapshotFailure>;
+    fn reserve(&self, bytes: u64) -> Result<Reservation, String>;
+    fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>);
+
+    /// Calls `hook` whenever the replica learns of a leader, until the result is dropped.
+    fn on_new_leader(&self, hook: Box<dyn Fn() + Send>) -> Box<dyn Send>;
+
+    fn metrics(&self) -> Metrics;
+    fn metrics_reader(&self) -> MetricsReader;
+
+    /// Why the replica has ended, if it has.
+    fn end_cause(&self) -> Option<Fatal>;
+
+    /// Asks `condition` once. The core publishes no other metrics meanwhile.
+    fn metrics_meet(&self, condition: Condition<'_>) -> bool;
+
+    /// Use `wait_for` and `wait_for_event`, which take any closure.
+    async fn until_metrics(&self, condition: Condition<'_>) -> Option<Metrics>;
+    async fn until_event(&self, condition: Condition<'_>) -> Result<(), Fatal>;
+
+    /// Decodes an order, which may have a proposal of the application's type.
+    fn decode_order(&self, encoded: &[u8]) -> Result<Order<Proposal>, String>;
+
+    /// The message for a peer's order that does not decode because of `cause`.
+    fn foreign_command(&self, cause: &str) -> String;
+
+    /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply.
+    async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome;
+    async fn open_client_session(&self, client_id: u128, within: Duration) -> Outcome;
+    async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogId<u64>, CallError<TooManyReads>>;
+
+    async fn change_membership(
+        &self,
+        change: MembershipChange<u64, BasicNode>,
+        preconditions: Vec<ChangePrecondition<u64>>,
+        check: VoterCheck,
+    ) -> Result<LogId<u64>, ChangeError>;
+    async fn raise_version(&self, to: Option<ClusterVersion>) -> Result<LogId<u64>, ChangeError>;
+    async fn raise_agreed_version(
+        &self,
+        to: ClusterVersion,
+        requires_token: bool,
+    ) -> Result<LogId<u64>, ChangeError>;
+    async fn set_token_required(
+        &self,
+        required: bool,
+        preconditions: Vec<ChangePrecondition<u64>>,
+    ) -> Result<LogId<u64>, ChangeError>;
+    async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>>;
+
+    async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
+    async fn trigger_snapshot(&self) -> Result<bool, Fatal>;
+    async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError>;
+    async fn shutdown(&self) -> Result<(), Fatal>;
+}
+
+#[async_trait]
+impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
+    fn replica(&self) -> Replica<u64> {
+        Raft::replica(self)
+    }
+
+    fn is_initialized(&self) -> bool {
+        Raft::is_initialized(self)
+    }
+
+    fn requires_token(&self) -> bool {
+        Raft::requires_token(self)
+    }
+
+    fn write_times(&self) -> WriteTimes {
+        Raft::write_times(self)
+    }
+
+    fn snapshot_failure(&self) -> Option<SnapshotFailure> {
+        Raft::snapshot_failure(self)
+    }
+
+    fn reserve(&self, bytes: u64) -> Result<Reservation, String> {
+        Raft::reserve(self, bytes).map_err(|error| error.to_string())
+    }
+
+    fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>) {
+        Raft::avoid_as_leaders(self, nodes);
+    }
+
+    fn on_new_leader(&self, hook: Box<dyn Fn() + Send>) -> Box<dyn Send> {
+        Box::new(self.on_leadership_change(move |change| {
+            if let LeadershipChange::Changed { leader: Some(_), .. } = change {
+                hook();
+            }
+        }))
+    }
+
+    fn metrics(&self) -> Metrics {
+        Metrics::of(&Raft::metrics(self).borrow())
+    }
+
+    fn metrics_reader(&self) -> MetricsReader {
+        let metrics = Raft::metrics(self);
+        Box::new(move || Metrics::of(&metrics.borrow()))
+    }
+
+    fn end_cause(&self) -> Option<Fatal> {
+        Raft::metrics(self).borrow().fatal.clone()
+    }
+
+    fn metrics_meet(&self, condition: Condition<'_>) -> bool {
+        let metrics = Raft::metrics(self);
+        let held = metrics.borrow();
+        condition(&Metrics::of(&held))
+    }
+
+    async fn until_metrics(&self, condition: Condition<'_>) -> Option<Metrics> {
+        let mut metrics = Raft::metrics(self);
+        let met = metrics.wait_for(|metrics| condition(&Metrics::of(metrics))).await;
+        met.ok().map(|metrics| Metrics::of(&metrics))
+    }
+
+    async fn until_event(&self, condition: Condition<'_>) -> Result<(), Fatal> {
+        Raft::wait_for_event(self, |metrics| condition(&Metrics::of(metrics))).await
+    }
+
+    fn decode_order(&self, encoded: &[u8]) -> Result<Order<Proposal>, String> {
+        values::decode::<Order<C::D>>(encoded).map(Order::erased)
+    }
+
+    fn foreign_command(&self, cause: &str) -> String {
+        values::foreign_command::<C::D>(cause)
+    }
+
+    async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome {
+        let data = proposal.into_inner();
+        let written = match session {
+            Some(session) => self.client_write_in_session(session, data, within).await,
+            None => self.client_write_within(data, within).await,
+        };
+        written.map_or_else(not_written, |done| Outcome::done(&(done.log_id, done.reply)))
+    }
+
+    async fn open_client_session(&self, client_id: u128, within: Duration) -> Outcome {
+        Raft::open_client_session(self, client_id, within)
+            .await
+            .map_or_else(not_written, |log_id| Outcome::done(&log_id))
+    }
+
+    async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogId<u64>, CallError<TooManyReads>> {
+        Ok(Raft::ensure_linearizable(self, policy).await?)
+    }
+
+    async fn change_membership(
+        &self,
+        change: MembershipChange<u64, BasicNode>,
+        preconditions: Vec<ChangePrecondition<u64>>,
+        check: VoterCheck,
+    ) -> Result<LogId<u64>, ChangeError> {
+        Ok(match check {
+            VoterCheck::Ask => self.change_membership_if(change, preconditions).await?,
+            VoterCheck::Skip => self.force_membership_change(change, preconditions).await?,
+        })
+    }
+
+    async fn raise_version(&self, to: Option<ClusterVersion>) -> Result<LogId<u64>, ChangeError> {
+        Ok(Raft::raise_version(self, to).await?)
+    }
+
+    async fn raise_agreed_version(
+        &self,
+        to: ClusterVersion,
+        requires_token: bool,
+    ) -> Result<LogId<u64>, ChangeError> {
+        Ok(Raft::raise_agreed_version(self, to, requires_token).await?)
+    }
+
+    async fn set_token_required(
+        &self,
+        required: bool,
+        preconditions: Vec<ChangePrecondition<u64>>,
+    ) -> Result<LogId<u64>, ChangeError> {
+        Ok(Raft::set_token_required(self, required, preconditions).await?)
+    }
+
+    async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>> {
+        Ok(Raft::transfer_leader(self, to).await?)
+    }
+
+    async fn trigger_heartbeat(&self) -> Result<bool, Fatal> {
+        self.trigger().heartbeat().await
+    }
+
+    async fn trigger_snapshot(&self) -> Result<bool, Fatal> {
+        self.trigger().snapshot().await
+    }
+
+    async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError> {
+        let snapshot = Raft::current_snapshot(self).await?;
+        Ok(snapshot.map(|Snapshot { meta, source }| AnySnapshot { meta, source }))
+    }
+
+    async fn shutdown(&self) -> Result<(), Fatal> {
+        Raft::shutdown(self).await
+    }
+}
+
+impl dyn AnyRaft {
+    /// Returns the first metrics that meet `condition`, or `None` if the replica ends before. It looks at every change.
+    pub(crate) async fn wait_for(
+        &self,
+        mut condition: impl FnMut(&Metrics) -> bool + Send,
+    ) -> Option<Metrics> {
+        self.until_metrics(&mut condition).await
+    }
+
+    /// See [`Raft::wait_for_event`].
+    pub(crate) async fn wait_for_event(
+        &self,
+        mut condition: impl FnMut(&Metrics) -> bool + Send,
+    ) -> Result<(), Fatal> {
+        self.until_event(&mut condition).await
+    }
+}
+
+fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
+    match error {
+        WriteError::NotLeader(_) | WriteError::NotProposedInTime => Outcome::NotTaken(error.to_string()),
+        WriteError::Overloaded { .. } => Outcome::Overloaded(error.to_string()),
+        WriteError::TooLarge { .. } => Outcome::Refused(error.to_string()),
+        WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
+        WriteError::Session(error) => Outcome::NotInSession(error),
+        WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
+        // The node has failed, or the error is of a newer kind. The order may still take effect.
+        _ => Outcome::Unknown(error.to_string()),
+    }
+}

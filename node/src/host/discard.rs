@@ -1,0 +1,45 @@
+//! Drops a node's replica of a group, whatever its state is.
+
+use std::path::PathBuf;
+
+use openraft_engine::BasicNode;
+use openraft_multi::GroupError;
+use openraft_storage_sled::SledOptions;
+
+use super::DISCARDS_ITSELF;
+use super::replica::Replica;
+use crate::offline::discarding::ReplicaCopy;
+
+/// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Discard {
+    /// The group.
+    pub group: u64,
+    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from that one on.
+    pub force: bool,
+}
+
+impl Discard {
+    /// The order for `group`, which is refused unless everything can be kept.
+    pub fn of(group: u64) -> Self {
+        Self { group, force: false }
+    }
+}
+
+impl Replica {
+    /// See [`RaftNode::discard`](crate::RaftNode::discard).
+    pub(crate) async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
+        let Discard { group, force } = how;
+        let groups = self.host.groups().ok_or(GroupError::Stopped)?;
+        let Some(dir) = self.host.rejoining.dir.clone() else {
+            let reason = DISCARDS_ITSELF.to_owned();
+            return Err(GroupError::Refused { group, reason });
+        };
+        let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
+        let node = BasicNode::new(&self.host.address);
+        let place = groups.discard(ReplicaCopy { group, dir, options, node, force }).await?;
+        tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
+        Ok(place)
+    }
+}

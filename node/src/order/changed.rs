@@ -1,0 +1,32 @@
+//! What the result of a change of the membership means for the order that asked for it.
+
+use std::time::Duration;
+
+use openraft_engine::{ChangeRefused, HumanTime, LogId};
+
+use super::message::Outcome;
+use crate::erased::error::{CallError, ChangeError};
+
+/// The log id of the new membership, or the outcome if the change has failed.
+pub(crate) fn changed<E>(
+    result: Result<Result<LogId<u64>, ChangeError>, E>,
+    within: Duration,
+) -> Result<LogId<u64>, Outcome> {
+    let Ok(result) = result else {
+        return Err(Outcome::Unknown(format!(
+            "the change of the members has begun and is not finished within {}; the status of the leader shows how \
+             far it is",
+            HumanTime(within)
+        )));
+    };
+    result.map_err(|error| match error {
+        CallError::NotLeader { .. }
+        | CallError::Refused(ChangeRefused::InProgress { .. } | ChangeRefused::Transferring { .. }) => {
+            Outcome::NotTaken(error.to_string())
+        }
+        CallError::Refused(ChangeRefused::LeadershipLost) | CallError::Fatal(_) | CallError::Other(_) => {
+            Outcome::Unknown(error.to_string())
+        }
+        CallError::Refused(_) => Outcome::Refused(error.to_string()),
+    })
+}
