@@ -40,6 +40,7 @@ use crate::http::bodies::room::Room;
 use crate::http::served::Served;
 use crate::observe::counters::Counters;
 use crate::observe::report::{DiskCounters, NodeStatus};
+use crate::order::budget::OrderBudget;
 use crate::order::forward::Forwarder;
 use crate::order::message::largest_order;
 use crate::token::enforcement::{self, DemandToken};
@@ -151,8 +152,9 @@ impl Starting {
 
     /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result is dropped.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
-        let Arriving { task, standing, waiting } = self.arrive(&running);
-        let forwarder = self.forwarder(&running.network);
+        let (dialer, budget) = (running.network.dialer.clone(), OrderBudget::of(&self.settings.config));
+        let forwarder = Forwarder::new(self.env.clone(), dialer, self.settings.token.clone(), budget);
+        let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
         let Running { raft, groups, bootstrap, network, disk, versions, token } = running;
         let counters = Counters::new();
         let open = Open {
@@ -175,8 +177,7 @@ impl Starting {
             tls: self.settings.tls.clone(),
             transfers: network.transfers,
             disk,
-            // A leader uses this half of the budget for what it sends to its followers.
-            forwarder: forwarder.with_room(self.settings.config.memory_budget_bytes / 2),
+            forwarder,
             dials: self.dials.clone(),
             gate: self.gate.clone(),
             room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
@@ -197,7 +198,7 @@ impl Starting {
     }
 
     /// Call this before the server starts, because the answers to forming peers depend on it.
-    fn arrive(&mut self, running: &Running) -> Arriving {
+    fn arrive(&mut self, running: &Running, forwarder: Forwarder) -> Arriving {
         let Running { raft, bootstrap, network, .. } = running;
         let note = self.note.take();
         let (id, list, join) = (self.id, &self.addresses.list, &self.settings.join);
@@ -223,7 +224,7 @@ impl Starting {
             env: self.env.clone(),
             me: self.me(),
             given: others.chain(join).cloned().collect(),
-            forwarder: self.forwarder(network),
+            forwarder,
             groups: running.groups.clone(),
             rejoining: self.rejoining.clone(),
             versions: running.versions.clone(),
@@ -234,10 +235,6 @@ impl Starting {
         let arriving =
             or_end(raft.clone(), "forming or joining the cluster", context.arrive(arrival, report));
         Arriving { task: self.env.spawn("arrival", arriving), standing, waiting }
-    }
-
-    fn forwarder(&self, network: &AnyNetwork) -> Forwarder {
-        Forwarder::new(self.env.clone(), network.dialer.clone(), self.settings.token.clone())
     }
 
     /// Makes the routes of `node`.

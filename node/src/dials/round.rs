@@ -268,7 +268,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, long) = (listener.local_addr().unwrap().to_string(), Duration::from_secs(60));
         tokio::spawn(axum::serve(listener, server).into_future());
-        let forwarder = Forwarder::new(Env::tokio(), Dialer::new(None, long), None);
+        let forwarder = Forwarder::new(Env::tokio(), Dialer::new(None, long), None, Default::default());
         dials_of(2, ClusterId(5), forwarder.dial(&address, long).await)
     }
 
@@ -322,7 +322,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_may_take_as_long_as_the_dialer_allows() {
-        let forwarder = Forwarder::new(Env::tokio(), SecondAddress, None);
+        let forwarder = Forwarder::new(Env::tokio(), SecondAddress, None, Default::default());
         let dialled = forwarder.dial("node:1", ANSWER_WITHIN).await;
         let asked = forwarder.ask_for_dials("node:1", ANSWER_WITHIN).await;
         for answer in [dialled, asked] {

@@ -171,7 +171,11 @@ mod tests {
         tokio::spawn(
             axum::serve(listener, node.fallback(crate::http::admin::error::unknown_route)).into_future(),
         );
-        Holdings::at(&Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None), &address).await
+        Holdings::at(
+            &Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None, Default::default()),
+            &address,
+        )
+        .await
     }
 
     #[tokio::test]

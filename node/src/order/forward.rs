@@ -14,12 +14,11 @@ use openraft_engine::ClusterVersion;
 use openraft_network_http::KNOWN_VERSION_HEADER;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
 
+use super::budget::OrderBudget;
 use super::message::{Address, GROUP_QUERY, ORDER_PATH, Outcome};
 use super::whois::{self, Found};
 use crate::dials::report::DIALS_PATH;
-use crate::http::bodies::FREE_BYTES;
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the latest, and
 /// its answer needs some time to arrive.
@@ -35,26 +34,19 @@ pub(crate) struct Forwarder {
     /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused one does not delay
     /// the shutdown of the other node.
     regular: Exchange,
-    /// The memory for large orders that wait for the leader's answer, in bytes: all of it, and what is free.
-    room: (u32, Arc<Semaphore>),
+    budget: OrderBudget,
 }
 
 impl Forwarder {
-    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>) -> Self {
+    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>, budget: OrderBudget) -> Self {
         let connect: Arc<dyn Connect> = Arc::new(connect);
         let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
         Self {
             orders: exchange(Connections::Shared),
             questions: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
-            room: (0, Arc::new(Semaphore::new(0))),
+            budget,
         }
-    }
-
-    /// Lets large orders that are under way take this many bytes together. One that is alone may be larger.
-    pub(crate) fn with_room(self, bytes: u64) -> Self {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Self { room: (bytes, Arc::new(Semaphore::new(bytes as usize))), ..self }
     }
 
     /// Asks who listens at `address`.
@@ -99,11 +91,10 @@ impl Forwarder {
         address: Address,
         order: &[u8],
     ) -> Outcome {
-        let (room, free) = &self.room;
-        let bytes = if order.len() > FREE_BYTES { u32::try_from(order.len()).unwrap_or(u32::MAX) } else { 0 };
-        let Ok(_held) = free.try_acquire_many(bytes.min(*room)) else {
+        let Some(_held) = self.budget.take(order.len()) else {
+            let limit = self.budget.limit();
             return Outcome::Overloaded(format!(
-                "other writes that wait for the leader {target} take the {room} bytes that are for all of them: try again \
+                "other writes that wait for the leader {target} take the {limit} bytes that are for all of them: try again \
                  after a pause, or raise memory_budget_bytes"
             ));
         };
@@ -166,13 +157,14 @@ mod tests {
     use openraft_network_http::Dialer;
 
     use super::*;
+    use crate::http::bodies::FREE_BYTES;
 
     #[tokio::test]
     async fn large_orders_that_wait_for_a_silent_leader_take_no_more_than_their_room() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target = silent.local_addr().unwrap().to_string();
         let dialer = Dialer::new(None, Duration::from_secs(60));
-        let forwarder = Forwarder::new(Env::tokio(), dialer, None).with_room(100_000);
+        let forwarder = Forwarder::new(Env::tokio(), dialer, None, OrderBudget::new(100_000));
         let (address, order) =
             (Address { to: 1, cluster_id: ClusterId(1), within_ms: 60_000 }, vec![0; 200_000]);
         let send = |bytes: usize| forwarder.send(&target, None, address, &order[..bytes]).boxed();

@@ -187,7 +187,10 @@ impl Survivor {
         };
         let dialer = Dialer::new(None, whois::WITHIN);
         dialer.look_up(address).await;
-        match Forwarder::new(openraft_adapters::Env::tokio(), dialer, None).whois(address).await {
+        match Forwarder::new(openraft_adapters::Env::tokio(), dialer, None, Default::default())
+            .whois(address)
+            .await
+        {
             Found::Node(status) if is_of_old_cluster(&status) => {
                 Some(format!("node {} runs at {address}", status.id))
             }
