@@ -2,9 +2,9 @@
 //!
 //! A session is for one write at a time, so the client opens as many as it has writes at the same time, and uses them again.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// After this time without a write, a session is not used again, because it may have expired on the nodes.
@@ -37,13 +37,9 @@ pub(crate) struct Lent<'a> {
 }
 
 impl Sessions {
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the cluster has lately had none.
     pub(crate) fn lend(&self, is_required: bool) -> Option<Lent<'_>> {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let now = Instant::now();
         if !is_required && known.none_until.is_some_and(|until| now < until) {
             return Some(Lent { session: None, sessions: self });
@@ -65,7 +61,7 @@ impl Sessions {
     pub(crate) fn note_none(&self, reason: &str) {
         let now = Instant::now();
         // Writes that have asked at the same time warn once.
-        if self.lock().none_until.replace(now + ASK_AGAIN).is_none_or(|until| until <= now) {
+        if self.0.lock().none_until.replace(now + ASK_AGAIN).is_none_or(|until| until <= now) {
             tracing::warn!(
                 reason,
                 "the client writes without a session, so it cannot repeat a write that gets no answer"
@@ -99,7 +95,7 @@ impl Lent<'_> {
 impl Drop for Lent<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
-            self.sessions.lock().free.push(session);
+            self.sessions.0.lock().free.push(session);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! `Targets`: which node a client asks next. It is the leader if one is known, otherwise one address after the other.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_engine::Timestamp;
+use parking_lot::Mutex;
 
 /// For how long a client avoids a leader in its list that it could not reach. Other nodes forward to the leader meanwhile.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
@@ -34,10 +34,6 @@ impl Targets {
         Self { addresses, learned: Mutex::default() }
     }
 
-    fn learned(&self) -> MutexGuard<'_, Learned> {
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The addresses as given.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
@@ -45,23 +41,23 @@ impl Targets {
 
     /// The node to ask now. `None` if there is no address.
     pub fn current(&self) -> Option<String> {
-        let learned = self.learned();
+        let learned = self.learned.lock();
         learned.leader.as_ref().or(self.addresses.get(learned.next)).cloned()
     }
 
     /// Whether a leader is known.
     pub fn knows_leader(&self) -> bool {
-        self.learned().leader.is_some()
+        self.learned.lock().leader.is_some()
     }
 
     /// The last leader that failed.
     pub fn doubted(&self) -> Option<String> {
-        self.learned().doubted.clone()
+        self.learned.lock().doubted.clone()
     }
 
     /// Notes that a node has named `leader`, unless that one is [avoided](Self::avoid).
     pub fn leads(&self, leader: &str, now: Timestamp) {
-        let mut learned = self.learned();
+        let mut learned = self.learned.lock();
         let may_be_back = |tried: &Timestamp| {
             now >= *tried + AVOIDED_FOR && self.addresses.iter().any(|listed| listed == leader)
         };
@@ -72,7 +68,7 @@ impl Targets {
 
     /// Notes that `target` has failed. The next address is asked from now on, unless another request has noted this already.
     pub fn failed(&self, target: &str) {
-        let mut learned = self.learned();
+        let mut learned = self.learned.lock();
         match &learned.leader {
             Some(leader) if leader == target => learned.doubted = learned.leader.take(),
             Some(_) => return,
@@ -87,7 +83,7 @@ impl Targets {
     /// is the leader, it is avoided for a while. One that is not in the list is avoided for ever, because the nodes may use
     /// addresses among themselves that clients cannot reach.
     pub fn avoid(&self, target: &str, now: Timestamp) {
-        let mut learned = self.learned();
+        let mut learned = self.learned.lock();
         if learned.leader.as_deref() == Some(target) {
             learned.avoided.insert(target.to_owned(), now);
         }

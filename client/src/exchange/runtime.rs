@@ -1,7 +1,7 @@
 //! Gives hyper its timers and tasks from an [`Env`].
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use hyper::rt::{Executor, Sleep, Timer};
 use openraft_adapters::{Clock, Env, Spawn, TaskHandle};
 use openraft_engine::Timestamp;
+use parking_lot::Mutex;
 
 /// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may be created outside
 /// a runtime, and used in several.
@@ -80,6 +81,6 @@ impl Future for Sleeping {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).poll_unpin(cx)
+        self.0.get_mut().poll_unpin(cx)
     }
 }

@@ -1,12 +1,13 @@
 //! The groups of a node: partitions of the application's data, each with a log, a leader and members of its own.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use litemap::LiteMap;
 use openraft_client::{App, Protocol};
 use openraft_engine::BasicNode;
 use openraft_multi::{GroupError, MultiRaft, StateMachines};
+use parking_lot::Mutex;
 
 use super::group::Group;
 use super::machine::AppMachine;
@@ -29,10 +30,6 @@ impl<A: Protocol> States<A> {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
-
-    fn lock(&self) -> MutexGuard<'_, LiteMap<u64, WeakShared<A>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<A: App> States<A> {
@@ -41,7 +38,7 @@ impl<A: App> States<A> {
         let states = self.clone();
         Box::new(move |group, snapshots| {
             let state = SharedApp::new();
-            let mut all = states.lock();
+            let mut all = states.0.lock();
             // Clean up only now and then, because there may be thousands of groups.
             if all.len().is_power_of_two() {
                 all.retain(|_, state| state.upgrade().is_some());
@@ -163,7 +160,7 @@ impl<A: Protocol> Groups<A> {
     /// This node's replica of a group.
     pub fn get(&self, group: u64) -> Option<Group<A>> {
         let node = self.node.of_group(group)?;
-        let state = self.states.lock().get(&group)?.upgrade()?;
+        let state = self.states.0.lock().get(&group)?.upgrade()?;
         Some(Group::of(node, state))
     }
 

@@ -4,10 +4,11 @@
 //! that it is quick, and whoever has to wait for it holds no thread meanwhile.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, TryLockError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft_client::App;
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -15,9 +16,8 @@ use super::threads::{CHANGES, LOOKS};
 
 /// How many queries of one group run at the same time. More could take all threads that other groups need.
 const QUERIES_AT_ONCE: u32 = 16;
-/// How often [`SharedApp::read_soon`] tries, and its pause.
-const TRIES: u32 = 40;
-const PAUSE: Duration = Duration::from_micros(500);
+/// How long [`SharedApp::read_soon`] waits.
+const SOON: Duration = Duration::from_millis(20);
 
 pub(crate) struct SharedApp<A>(Arc<Locked<A>>);
 
@@ -61,7 +61,7 @@ impl<A: App> SharedApp<A> {
     /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the replica, and a stopped
     /// replica serves no linearizable reads.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
-        self.0.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.read()
     }
 
     /// Like [`read`](Self::read), for the node's own calls that cannot be asynchronous. Gives up after about 20 ms.
@@ -69,14 +69,7 @@ impl<A: App> SharedApp<A> {
         if A::APPLY_IS_QUICK {
             return Some(self.read());
         }
-        for _ in 0..TRIES {
-            match self.0.state.try_read() {
-                Ok(state) => return Some(state),
-                Err(TryLockError::Poisoned(state)) => return Some(state.into_inner()),
-                Err(TryLockError::WouldBlock) => std::thread::sleep(PAUSE),
-            }
-        }
-        None
+        self.0.state.try_read_for(SOON)
     }
 
     /// Calls [`App::query`].
@@ -135,7 +128,7 @@ impl<A: App> SharedApp<A> {
         let shared = self.clone();
         let work = move || {
             let _turn = turn;
-            apply(&mut shared.0.state.write().unwrap_or_else(PoisonError::into_inner))
+            apply(&mut shared.0.state.write())
         };
         CHANGES.run(A::APPLY_IS_QUICK, work).await
     }

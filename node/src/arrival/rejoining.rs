@@ -6,10 +6,11 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_engine::{BasicNode, StoreId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -126,7 +127,7 @@ impl Rejoining {
     ) -> io::Result<()> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            let _held = this.note_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _held = this.note_lock.lock();
             work(this.dir.as_deref().ok_or_else(|| io::Error::other("its program has stores of its own"))?)
         });
         done.await?

@@ -2,7 +2,7 @@
 //! it keeps the answers to forming peers up to date with the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::{Env, Identity};
@@ -10,6 +10,7 @@ use openraft_core::formation;
 use openraft_core::join::JoinError;
 use openraft_engine::{BasicNode, ClusterId, Member, MembershipChange};
 use openraft_multi::Standing;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::rejoining::{Note, Rejoining};

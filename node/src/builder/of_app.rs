@@ -2,7 +2,7 @@
 
 #[cfg(feature = "sled")]
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 #[cfg(feature = "routes")]
 use axum::Router;
@@ -12,6 +12,7 @@ use openraft_client::App;
 use openraft_network_http::Role;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::SledOptions;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use super::parts::{GroupParts, OfParts};
@@ -177,7 +178,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let last = Mutex::new(Map::new());
         self.settings.details = Arc::new(move || {
             let fresh = state.read_soon().map(|state| details(&state));
-            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = last.lock();
             if let Some(fresh) = fresh {
                 *last = fresh;
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -14,6 +14,7 @@ use openraft_multi::Standing;
 #[cfg(feature = "routes")]
 use openraft_network_http::Role;
 use openraft_network_http::{Tls, TlsMode};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use super::bind::Addresses;

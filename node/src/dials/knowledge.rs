@@ -1,10 +1,11 @@
 //! `Knowledge`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_engine::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 /// A node's last dial of another one. It has no instants, because each node has a clock of its own.
@@ -114,7 +115,7 @@ pub(crate) struct Dials(Arc<Mutex<Knowledge>>);
 
 impl Dials {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Knowledge> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,12 +8,13 @@ mod reads;
 pub(crate) mod replica;
 mod shutdown;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::{Env, TaskHandle};
 use openraft_core::{Config, Fatal};
 use openraft_engine::Timestamp;
 use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use crate::arrival::rejoining::Rejoining;
@@ -107,7 +108,7 @@ impl Drop for Open {
 
 impl Host {
     pub(crate) fn open(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Goes on to `phase`, unless the node is further already.

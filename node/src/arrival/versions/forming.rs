@@ -1,11 +1,12 @@
 //! Finds out, while a cluster forms, which version all its nodes know, and that they have the same token.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::{FormReply, FormRequest, NetworkError};
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
+use parking_lot::Mutex;
 
 use super::record::Record;
 use super::{Plan, Versions};
@@ -31,13 +32,9 @@ pub(crate) struct AskVersions {
 }
 
 impl AskVersions {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Option<ClusterVersion>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the plan, once all other nodes were asked.
     pub(crate) async fn settle(&self) {
-        let known: Vec<_> = self.known().values().copied().collect();
+        let known: Vec<_> = self.known.lock().values().copied().collect();
         let plan = plan(&known, self.token_network.is_some());
         if !self.versions.may_be_new || known.len() < self.others || self.versions.plan.borrow().is_some() {
             return;
@@ -74,11 +71,11 @@ impl AnyFormationNetwork for AskVersions {
         };
         let reply = self.bootstrap.ask_to_form(target, node, request).await?;
         if let FormReply::Recorded { from, .. } = reply {
-            let was_asked = self.known().get(&target).is_some_and(Option::is_some);
+            let was_asked = self.known.lock().get(&target).is_some_and(Option::is_some);
             if !was_asked && from.node_id == target {
                 let version =
                     self.version_of(from, node).await.or(has_shown_token.then_some(ClusterVersion::TOKEN));
-                self.known().insert(target, version);
+                self.known.lock().insert(target, version);
             }
             self.settle().await;
         }

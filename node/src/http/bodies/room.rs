@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_engine::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A body that has fallen behind the least rate by this much is ended if another one needs its memory.
@@ -55,10 +55,6 @@ impl Room {
     pub(crate) fn new(share: u64) -> Self {
         Self { share, holders: Mutex::default() }
     }
-
-    fn holders(&self) -> MutexGuard<'_, Holders> {
-        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// What one body holds. It is given back when this is dropped.
@@ -79,7 +75,7 @@ impl<'a> Upload<'a> {
     /// # Errors
     /// Why there is no room. Call [`release`](Self::release) then.
     pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
-        let (share, mut holders) = (self.room.share, self.room.holders());
+        let (share, mut holders) = (self.room.share, self.room.holders.lock());
         let earlier =
             self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
         while holders.bytes > 0 && holders.bytes + bytes > share {
@@ -106,7 +102,7 @@ impl<'a> Upload<'a> {
     /// Gives back what the body holds.
     pub(super) fn release(&mut self) {
         if let Some((number, _)) = self.held.take() {
-            self.room.holders().remove(number);
+            self.room.holders.lock().remove(number);
         }
     }
 
