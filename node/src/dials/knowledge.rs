@@ -121,6 +121,8 @@ impl Dials {
 
 #[cfg(test)]
 mod tests {
+    use maplit::{btreemap, btreeset};
+
     use super::*;
 
     fn at(seconds: u64) -> Timestamp {
@@ -159,15 +161,15 @@ mod tests {
 
     #[test]
     fn others_than_leaders_are_dialled_while_a_leader_fails_and_until_they_answer() {
-        let (mut known, all) = (Knowledge::default(), BTreeSet::from([1, 2, 3]));
-        assert_eq!(known.plan_dials(&all, &[1].into()), [1].into());
+        let (mut known, all) = (Knowledge::default(), btreeset! { 1, 2, 3 });
+        assert_eq!(known.plan_dials(&all, &btreeset! { 1 }), btreeset! { 1 });
         known.note_dial(at(0), 1, true, refused());
-        assert_eq!(known.plan_dials(&all, &[1].into()), all);
-        assert_eq!(known.plan_dials(&all, &[2].into()), [1, 2].into());
-        assert_eq!(known.undialled(), [1].into());
+        assert_eq!(known.plan_dials(&all, &btreeset! { 1 }), all);
+        assert_eq!(known.plan_dials(&all, &btreeset! { 2 }), btreeset! { 1, 2 });
+        assert_eq!(known.undialled(), btreeset! { 1 });
         known.note_dial(at(1), 1, false, None);
-        assert_eq!(known.plan_dials(&all, &[2].into()), [2].into());
-        assert_eq!(known.undialled(), [].into());
+        assert_eq!(known.plan_dials(&all, &btreeset! { 2 }), btreeset! { 2 });
+        assert_eq!(known.undialled(), btreeset! {});
     }
 
     #[test]
@@ -175,9 +177,9 @@ mod tests {
         let mut known = Knowledge::default();
         let failed = Dial { connected: false, age: Duration::ZERO, failing_for: Duration::ZERO };
         known.note_dial(at(0), 1, true, None);
-        known.heard.insert(2, Heard { at: at(0), dials: [(1, failed)].into(), round: Duration::ZERO });
-        assert_eq!(known.undialled(), [1].into());
-        known.plan_dials(&[1].into(), &[1].into());
-        assert_eq!(known.undialled(), [].into(), "node 2 has left");
+        known.heard.insert(2, Heard { at: at(0), dials: btreemap! { 1 => failed }, round: Duration::ZERO });
+        assert_eq!(known.undialled(), btreeset! { 1 });
+        known.plan_dials(&btreeset! { 1 }, &btreeset! { 1 });
+        assert_eq!(known.undialled(), btreeset! {}, "node 2 has left");
     }
 }

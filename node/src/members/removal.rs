@@ -163,6 +163,7 @@ fn check_groups(census: &Census, change: &MembershipChange<u64, BasicNode>) -> R
 
 #[cfg(test)]
 mod tests {
+    use maplit::{btreemap, btreeset};
     use openraft_engine::{NewNode, StoreId};
 
     use super::*;
@@ -173,11 +174,11 @@ mod tests {
         let node = NewNode { store_id: StoreId(1), node: BasicNode::new("host:1"), promote: true };
         for (change, left) in [
             (removal(2), vec![1, 3]),
-            (ReplaceNodes([(1, node)].into()), vec![1]),
-            (Batch(vec![RemoveVoters([1].into()), removal(3)]), vec![1, 2]),
-            (ReplaceVoters([1].into()), vec![1, 2, 3]),
+            (ReplaceNodes(btreemap! { 1 => node }), vec![1]),
+            (Batch(vec![RemoveVoters(btreeset! { 1 }), removal(3)]), vec![1, 2]),
+            (ReplaceVoters(btreeset! { 1 }), vec![1, 2, 3]),
         ] {
-            let mut members = BTreeSet::from([1, 2, 3]);
+            let mut members = btreeset! { 1, 2, 3 };
             apply(&change, &mut members);
             assert_eq!(may_remove(&change), left.len() < 3, "{change:?}");
             assert_eq!(Vec::from_iter(members), left, "{change:?}");

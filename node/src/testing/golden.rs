@@ -1,9 +1,10 @@
 //! What nodes of release 0.1.0 order of their leader, and what they answer, byte for byte.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 
+use maplit::{btreemap, btreeset};
 use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_engine::{BasicNode, ClusterId, LogId, MembershipChange, NewNode, StoreId};
 use openraft_hostile::{Golden, check_golden};
@@ -48,7 +49,7 @@ fn changes() -> Vec<Golden> {
         let node = BasicNode::new(format!("10.0.0.{id}:7000"));
         (id, NewNode { store_id: StoreId(0xabcd << 80), node, promote: id == 4 })
     };
-    let (news, ids) = (BTreeMap::from([new(4), new(5)]), BTreeSet::from([1, 300]));
+    let (news, ids) = (BTreeMap::from([new(4), new(5)]), btreeset! { 1, 300 });
     let change = |name: &str, change| order(&format!("order: change: {name}"), Order::Change(change));
     vec![
         change("add learners", AddLearners(news.clone())),
@@ -57,7 +58,7 @@ fn changes() -> Vec<Golden> {
         change("replace voters", ReplaceVoters(ids.clone())),
         change("remove nodes", RemoveNodes(ids.clone())),
         change("replace nodes", ReplaceNodes(news)),
-        change("set nodes", SetNodes(BTreeMap::from([(2, BasicNode::new("10.0.0.9:7000"))]))),
+        change("set nodes", SetNodes(btreemap! { 2 => BasicNode::new("10.0.0.9:7000") })),
         change("batch", Batch(vec![RemoveVoters(ids.clone()), RemoveNodes(ids)])),
     ]
 }

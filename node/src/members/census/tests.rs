@@ -1,3 +1,5 @@
+use maplit::btreeset;
+
 use super::*;
 use crate::members::misfit::Unfit;
 use crate::observe::group_info::GroupInfo;
@@ -57,7 +59,7 @@ impl Census {
     }
 
     fn needs(&self, id: u64) -> Vec<u64> {
-        self.endangered_by(&BTreeSet::from([id])).into_iter().collect()
+        self.endangered_by(&btreeset! { id }).into_iter().collect()
     }
 }
 
@@ -90,7 +92,7 @@ fn a_voter_counts_only_in_the_cluster_on_the_named_store_and_while_it_takes_part
 
 #[test]
 fn during_a_change_a_group_needs_a_majority_of_both_voter_sets() {
-    let joint = |node: &mut Holdings| node.groups[0].voter_sets.insert(0, BTreeSet::from([1]));
+    let joint = |node: &mut Holdings| node.groups[0].voter_sets.insert(0, btreeset! { 1 });
     assert_eq!(cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(1, joint).needs(1), [7]);
 }
 
