@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use crate::api::{APP_PATH, Code, Effect, ErrorBody, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
 use crate::attempts::{self, Attempts, Next, Sent};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
-use crate::sessions::{Lent, Sessions};
+use crate::sessions::{SessionInUse, Sessions};
 use crate::targets::Targets;
 use crate::{Consistency, Protocol, ReadError, Token, WriteError, values};
 
@@ -201,7 +201,7 @@ impl<A: Protocol> Client<A> {
     }
 
     /// A session that no other write uses: one that is open already, or a new one.
-    async fn session(&self, end: Timestamp) -> Result<Lent<'_>, WriteError> {
+    async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
         let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
             if let Some(lent) = self.sessions.lend(self.requires_sessions) {

@@ -14,10 +14,10 @@ const ASK_AGAIN: Duration = Duration::from_secs(60);
 
 /// The sessions that no write uses now.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<Known>);
+pub(crate) struct Sessions(Mutex<SessionPool>);
 
 #[derive(Default)]
-struct Known {
+struct SessionPool {
     free: Vec<Session>,
     /// Until then, the client writes without sessions.
     none_until: Option<Instant>,
@@ -31,30 +31,30 @@ struct Session {
 }
 
 /// A session while a write uses it; none if the cluster has no sessions. It can be used again when this is dropped.
-pub(crate) struct Lent<'a> {
+pub(crate) struct SessionInUse<'a> {
     session: Option<Session>,
     sessions: &'a Sessions,
 }
 
 impl Sessions {
     /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the cluster has lately had none.
-    pub(crate) fn lend(&self, is_required: bool) -> Option<Lent<'_>> {
+    pub(crate) fn lend(&self, is_required: bool) -> Option<SessionInUse<'_>> {
         let mut known = self.0.lock();
         let now = Instant::now();
         if !is_required && known.none_until.is_some_and(|until| now < until) {
-            return Some(Lent { session: None, sessions: self });
+            return Some(SessionInUse { session: None, sessions: self });
         }
         // The last one was used last. If that was long ago, none of them may be used.
         let session = known.free.pop().filter(|session| now < session.used + UNUSED);
         if session.is_none() {
             known.free.clear();
         }
-        session.map(|session| Lent { session: Some(session), sessions: self })
+        session.map(|session| SessionInUse { session: Some(session), sessions: self })
     }
 
     /// The nodes have opened the session `id`.
-    pub(crate) fn opened(&self, id: String) -> Lent<'_> {
-        Lent { session: Some(Session { id, last: 0, used: Instant::now() }), sessions: self }
+    pub(crate) fn opened(&self, id: String) -> SessionInUse<'_> {
+        SessionInUse { session: Some(Session { id, last: 0, used: Instant::now() }), sessions: self }
     }
 
     /// The cluster has no sessions, for this reason.
@@ -70,7 +70,7 @@ impl Sessions {
     }
 }
 
-impl Lent<'_> {
+impl SessionInUse<'_> {
     pub(crate) fn is_open(&self) -> bool {
         self.session.is_some()
     }
@@ -92,7 +92,7 @@ impl Lent<'_> {
     }
 }
 
-impl Drop for Lent<'_> {
+impl Drop for SessionInUse<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
             self.sessions.0.lock().free.push(session);

@@ -13,11 +13,11 @@ const AVOIDED_FOR: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Targets {
     addresses: Vec<String>,
-    learned: Mutex<Learned>,
+    hints: Mutex<LeaderHints>,
 }
 
 #[derive(Debug, Default)]
-struct Learned {
+struct LeaderHints {
     /// A position in the addresses.
     next: usize,
     /// The leader that was named last. It is removed when that node fails.
@@ -31,7 +31,7 @@ struct Learned {
 impl Targets {
     /// No leader is known at first.
     pub fn new(addresses: Vec<String>) -> Self {
-        Self { addresses, learned: Mutex::default() }
+        Self { addresses, hints: Mutex::default() }
     }
 
     /// The addresses as given.
@@ -41,41 +41,41 @@ impl Targets {
 
     /// The node to ask now. `None` if there is no address.
     pub fn current(&self) -> Option<String> {
-        let learned = self.learned.lock();
-        learned.leader.as_ref().or(self.addresses.get(learned.next)).cloned()
+        let hints = self.hints.lock();
+        hints.leader.as_ref().or(self.addresses.get(hints.next)).cloned()
     }
 
     /// Whether a leader is known.
     pub fn knows_leader(&self) -> bool {
-        self.learned.lock().leader.is_some()
+        self.hints.lock().leader.is_some()
     }
 
     /// The last leader that failed.
     pub fn doubted(&self) -> Option<String> {
-        self.learned.lock().doubted.clone()
+        self.hints.lock().doubted.clone()
     }
 
     /// Notes that a node has named `leader`, unless that one is [avoided](Self::avoid).
     pub fn leads(&self, leader: &str, now: Timestamp) {
-        let mut learned = self.learned.lock();
+        let mut hints = self.hints.lock();
         let may_be_back = |tried: &Timestamp| {
             now >= *tried + AVOIDED_FOR && self.addresses.iter().any(|listed| listed == leader)
         };
-        if learned.avoided.get(leader).is_none_or(may_be_back) {
-            learned.leader = Some(leader.to_owned());
+        if hints.avoided.get(leader).is_none_or(may_be_back) {
+            hints.leader = Some(leader.to_owned());
         }
     }
 
     /// Notes that `target` has failed. The next address is asked from now on, unless another request has noted this already.
     pub fn failed(&self, target: &str) {
-        let mut learned = self.learned.lock();
-        match &learned.leader {
-            Some(leader) if leader == target => learned.doubted = learned.leader.take(),
+        let mut hints = self.hints.lock();
+        match &hints.leader {
+            Some(leader) if leader == target => hints.doubted = hints.leader.take(),
             Some(_) => return,
             None => {}
         }
-        if self.addresses.get(learned.next).is_some_and(|next| next == target) {
-            learned.next = (learned.next + 1) % self.addresses.len();
+        if self.addresses.get(hints.next).is_some_and(|next| next == target) {
+            hints.next = (hints.next + 1) % self.addresses.len();
         }
     }
 
@@ -83,11 +83,11 @@ impl Targets {
     /// is the leader, it is avoided for a while. One that is not in the list is avoided for ever, because the nodes may use
     /// addresses among themselves that clients cannot reach.
     pub fn avoid(&self, target: &str, now: Timestamp) {
-        let mut learned = self.learned.lock();
-        if learned.leader.as_deref() == Some(target) {
-            learned.avoided.insert(target.to_owned(), now);
+        let mut hints = self.hints.lock();
+        if hints.leader.as_deref() == Some(target) {
+            hints.avoided.insert(target.to_owned(), now);
         }
-        drop(learned);
+        drop(hints);
         self.failed(target);
     }
 }

@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 /// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may be created outside
 /// a runtime, and used in several.
 pub fn env_of_caller() -> Env {
-    let tokio = Arc::new(OfCaller { origin: tokio::time::Instant::now() });
+    let tokio = Arc::new(CallersRuntime { origin: tokio::time::Instant::now() });
     Env { clock: tokio.clone(), spawner: tokio }
 }
 
-struct OfCaller {
+struct CallersRuntime {
     origin: tokio::time::Instant,
 }
 
-impl Clock for OfCaller {
+impl Clock for CallersRuntime {
     fn now(&self) -> Timestamp {
         Timestamp::ZERO + self.origin.elapsed()
     }
@@ -33,7 +33,7 @@ impl Clock for OfCaller {
     }
 }
 
-impl Spawn for OfCaller {
+impl Spawn for CallersRuntime {
     fn spawn(&self, _: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
         TaskHandle::new(tokio::spawn(task).abort_handle())
     }

@@ -11,28 +11,28 @@ use parking_lot::Mutex;
 
 use super::group::Group;
 use super::machine::AppMachine;
-use super::shared::{SharedApp, WeakShared};
+use super::shared::{SharedApp, WeakApp};
 use super::types::NodeTypes;
 use crate::builder::check;
 use crate::observe::group_info::GroupInfo;
 use crate::raft_node::RaftNode;
 
 /// The states of the groups, as long as their replicas run.
-pub(crate) struct States<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakShared<A>>>>);
+pub(crate) struct GroupStates<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakApp<A>>>>);
 
-impl<A: Protocol> Clone for States<A> {
+impl<A: Protocol> Clone for GroupStates<A> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<A: Protocol> States<A> {
+impl<A: Protocol> GroupStates<A> {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<A: App> States<A> {
+impl<A: App> GroupStates<A> {
     /// Makes the state machine of each group, and keeps its state here.
     pub(crate) fn machines(&self) -> StateMachines<NodeTypes<A>> {
         let states = self.clone();
@@ -69,7 +69,7 @@ impl<A: App> States<A> {
 /// A node must have formed or joined its cluster before other nodes can join its groups.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
-    states: States<A>,
+    states: GroupStates<A>,
 }
 
 impl<A: Protocol> fmt::Debug for Groups<A> {
@@ -79,7 +79,7 @@ impl<A: Protocol> fmt::Debug for Groups<A> {
 }
 
 impl<A: Protocol> Groups<A> {
-    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, states: States<A>) -> Self {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, states: GroupStates<A>) -> Self {
         Self { node, states }
     }
 

@@ -160,7 +160,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         let last_log_id = self.last_applied;
         let snapshot_id = last_log_id.map_or("empty".to_owned(), |id| id.to_string());
         let view = self.state.view().await;
-        Ok(Box::new(Builder {
+        Ok(Box::new(AppSnapshotBuilder {
             view,
             sessions: self.sessions.clone(),
             meta: SnapshotMetaOf::<NodeTypes<A>> { last_log_id, membership, snapshot_id },
@@ -203,7 +203,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
 }
 
 /// Writes a snapshot from a copy of the state. Meanwhile, the state machine continues to apply entries.
-struct Builder<A: App> {
+struct AppSnapshotBuilder<A: App> {
     view: A,
     sessions: ClientSessions<NodeTypes<A>>,
     meta: SnapshotMetaOf<NodeTypes<A>>,
@@ -212,7 +212,7 @@ struct Builder<A: App> {
 }
 
 #[async_trait]
-impl<A: App> SnapshotBuilder<NodeTypes<A>> for Builder<A> {
+impl<A: App> SnapshotBuilder<NodeTypes<A>> for AppSnapshotBuilder<A> {
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
         let Self { view, sessions, meta, snapshots, read_back } = *self;
         let version = meta.membership.membership.version();

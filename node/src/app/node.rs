@@ -5,7 +5,7 @@ use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
 use openraft_core::{Fatal, Raft};
 
 use super::group::Group;
-use super::groups::{Groups, States};
+use super::groups::{GroupStates, Groups};
 use super::shared::SharedApp;
 use super::types::NodeTypes;
 use crate::error::ReadyError;
@@ -19,7 +19,7 @@ use crate::raft_node::RaftNode;
 pub struct Node<A: Protocol> {
     /// The group 0.
     own: Group<A>,
-    states: States<A>,
+    states: GroupStates<A>,
 }
 
 impl<A: Protocol> Clone for Node<A> {
@@ -58,7 +58,7 @@ impl<A: App> Node<A> {
 }
 
 impl<A: Protocol> Node<A> {
-    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>, states: States<A>) -> Self {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>, states: GroupStates<A>) -> Self {
         Self { own: Group::of(node, state), states }
     }
 

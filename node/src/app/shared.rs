@@ -19,9 +19,9 @@ const QUERIES_AT_ONCE: u32 = 16;
 /// How long [`SharedApp::read_soon`] waits.
 const SOON: Duration = Duration::from_millis(20);
 
-pub(crate) struct SharedApp<A>(Arc<Locked<A>>);
+pub(crate) struct SharedApp<A>(Arc<LockedState<A>>);
 
-struct Locked<A> {
+struct LockedState<A> {
     state: RwLock<A>,
     /// Tasks wait here for their turn, so that they find `state` free.
     turns: Arc<tokio::sync::RwLock<()>>,
@@ -36,9 +36,9 @@ impl<A> Clone for SharedApp<A> {
 }
 
 /// A reference that does not keep the state in memory.
-pub(crate) struct WeakShared<A>(Weak<Locked<A>>);
+pub(crate) struct WeakApp<A>(Weak<LockedState<A>>);
 
-impl<A> WeakShared<A> {
+impl<A> WeakApp<A> {
     pub(crate) fn upgrade(&self) -> Option<SharedApp<A>> {
         self.0.upgrade().map(SharedApp)
     }
@@ -49,11 +49,11 @@ impl<A: App> SharedApp<A> {
 
     pub(crate) fn new() -> Self {
         let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
-        Self(Arc::new(Locked { state: RwLock::default(), turns, runtime: OnceLock::new() }))
+        Self(Arc::new(LockedState { state: RwLock::default(), turns, runtime: OnceLock::new() }))
     }
 
-    pub(crate) fn downgrade(&self) -> WeakShared<A> {
-        WeakShared(Arc::downgrade(&self.0))
+    pub(crate) fn downgrade(&self) -> WeakApp<A> {
+        WeakApp(Arc::downgrade(&self.0))
     }
 
     /// Locks the state for reading, and blocks this thread while commands are applied.

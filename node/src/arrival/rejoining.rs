@@ -1,6 +1,6 @@
 //! How a node that its cluster has removed joins again with a new store. `replacement` orders this.
 //!
-//! The node first writes a [`Note`] into its directory. If it still has its old store, it then stops, and the next start moves that
+//! The node first writes a [`RejoinNote`] into its directory. If it still has its old store, it then stops, and the next start moves that
 //! store aside. As long as the note is there, the node joins the members in it, and forms no cluster whatever list it was given.
 
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ const NEW_NOTE_FILE: &str = "rejoin.new";
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Note {
+pub(crate) struct RejoinNote {
     /// The store to move aside. Any other store in the directory stays.
     pub(crate) old_store: Option<StoreId>,
     /// Whom to ask; never empty.
@@ -32,7 +32,7 @@ pub(crate) struct Note {
     pub(crate) promote: bool,
 }
 
-impl Note {
+impl RejoinNote {
     /// The note in `dir`, if there is one. An error is a sentence for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(NOTE_FILE);
@@ -76,7 +76,7 @@ pub(crate) struct Rejoining {
     /// Whether the node was started to be a voter.
     pub(crate) promote: bool,
     /// The note, for a node that is in no cluster and so can join without a restart.
-    pub(crate) told: watch::Sender<Option<Note>>,
+    pub(crate) told: watch::Sender<Option<RejoinNote>>,
     /// What the node waits for since it follows that note.
     pub(crate) waiting: watch::Sender<Option<Waiting>>,
     /// Whether the node has stopped so that its next start moves its store aside.
@@ -105,14 +105,14 @@ impl Rejoining {
     }
 
     /// Makes `note` durable.
-    pub(crate) async fn remember(self: &Arc<Self>, note: Note) -> Result<(), String> {
+    pub(crate) async fn remember(self: &Arc<Self>, note: RejoinNote) -> Result<(), String> {
         let written = self.in_directory(move |dir| note.write(dir)).await;
         written.map_err(|error| format!("it cannot write the file `{NOTE_FILE}` into its directory: {error}"))
     }
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
     pub(crate) async fn forget(self: &Arc<Self>, new: StoreId) {
-        let removed = self.in_directory(move |dir| match Note::read(dir) {
+        let removed = self.in_directory(move |dir| match RejoinNote::read(dir) {
             Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(dir.join(NOTE_FILE)),
             _ => Ok(()),
         });
@@ -143,12 +143,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let rejoining = Rejoining::new(Some(dir.path().to_owned()), true);
         let old = StoreId(u128::MAX);
-        let note = Note { old_store: Some(old), members: vec!["host:1".to_owned()], promote: true };
+        let note = RejoinNote { old_store: Some(old), members: vec!["host:1".to_owned()], promote: true };
         rejoining.remember(note.clone()).await.unwrap();
         rejoining.forget(old).await;
-        assert_eq!(Note::read(dir.path()), Ok(Some(note)));
+        assert_eq!(RejoinNote::read(dir.path()), Ok(Some(note)));
         rejoining.forget(StoreId(2)).await;
-        assert_eq!(Note::read(dir.path()), Ok(None));
+        assert_eq!(RejoinNote::read(dir.path()), Ok(None));
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
         let whole = r#"{"old_store":5,"members":[],"promote":true}"#;
         for length in 0..=whole.len() {
             fs::write(dir.path().join(NOTE_FILE), &whole[..length]).unwrap();
-            assert!(Note::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
+            assert!(RejoinNote::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
         }
     }
 }

@@ -13,7 +13,7 @@ use openraft_multi::Standing;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::rejoining::{Note, Rejoining};
+use super::rejoining::{RejoinNote, Rejoining};
 use super::versions::Versions;
 use super::versions::forming::AskVersions;
 use super::waiting::Waiting;
@@ -36,12 +36,12 @@ const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum Arrival {
     /// It forms a cluster with the other listed nodes.
     Forming,
-    /// Of one that exists.
+    /// It joins a cluster that exists.
     Joining(Box<dyn AnyJoining>),
 }
 
-/// What arriving works with.
-pub(crate) struct Surroundings {
+/// What the task needs.
+pub(crate) struct ArrivalContext {
     pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) env: Env,
@@ -59,7 +59,7 @@ pub(crate) struct Surroundings {
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
 }
 
-impl Surroundings {
+impl ArrivalContext {
     /// The node's standing before [`arrive`](Self::arrive) begins.
     pub(crate) fn standing(&self) -> Standing {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
@@ -132,7 +132,7 @@ impl Surroundings {
 
     /// Waits until a listed node shows that the cluster of this list exists, and has no member with this node's id. Then this node has
     /// lost its directory and was removed, and forming could never end. Returns the note by which it joins, which is durable.
-    async fn until_removed(&self) -> Note {
+    async fn until_removed(&self) -> RejoinNote {
         if !self.rejoining.is_possible() {
             return std::future::pending().await;
         }
@@ -153,7 +153,7 @@ impl Surroundings {
                     continue;
                 }
                 let members = status.members.into_iter().map(|member| member.address).collect();
-                let note = Note { old_store: None, members, promote: self.rejoining.promote };
+                let note = RejoinNote { old_store: None, members, promote: self.rejoining.promote };
                 match self.rejoining.remember(note.clone()).await {
                     Ok(()) => {
                         tracing::info!(

@@ -24,15 +24,15 @@ use crate::parts::NodeTypeConfig;
 const STARTING: &str = "it is starting, and waits for a snapshot";
 
 /// The answers to clients.
-pub(super) struct Early {
+pub(super) struct StartupAnswers {
     pub(super) gate: Arc<Gate>,
     /// Why the node cannot restore its own state; empty as long as it can.
     pub(super) cause: watch::Receiver<String>,
-    /// The status without its reason. The caller gives the address; the rest comes from the identity.
+    /// The status without its reason. It has the address at first; [`of_node`](Self::of_node) adds the rest.
     pub(super) status: NodeStatus,
 }
 
-impl Early {
+impl StartupAnswers {
     /// Takes the rest of the status from the identity of the node.
     pub(super) fn of_node(mut self, known: Identity<u64>) -> Self {
         self.status = NodeStatus {

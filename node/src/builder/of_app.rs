@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use super::parts::{GroupParts, OfParts};
 use super::start::start;
 use super::storage::{Storage, Store};
-use crate::app::groups::States;
+use crate::app::groups::GroupStates;
 use crate::app::machine::AppMachine;
 use crate::app::node::Node;
 use crate::app::shared::SharedApp;
@@ -35,7 +35,7 @@ use crate::raft_node::RaftNode;
 /// The state machine is an [`App`], on sled or on an author's own store.
 pub struct OfApp<A: App> {
     state: SharedApp<A>,
-    states: States<A>,
+    states: GroupStates<A>,
     place: Storage<A>,
 }
 
@@ -61,7 +61,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     #[cfg(feature = "sled")]
     fn in_directory(id: u64, dir: PathBuf) -> Self {
         let place = Storage::Directory { dir, options: SledOptions::new(id, "openraft") };
-        Self::new(OfApp { state: SharedApp::new(), states: States::new(), place })
+        Self::new(OfApp { state: SharedApp::new(), states: GroupStates::new(), place })
     }
 
     fn on_store(
@@ -77,7 +77,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             disk: Arc::new(|| None),
             dir: None,
         });
-        Self::new(OfApp { state: SharedApp::new(), states: States::new(), place })
+        Self::new(OfApp { state: SharedApp::new(), states: GroupStates::new(), place })
     }
 
     /// Keeps the node's [other groups](Node::groups) in `store`. A node in a directory keeps them there.

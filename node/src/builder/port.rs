@@ -8,14 +8,14 @@ use hyper::Request;
 use hyper::body::Incoming;
 use tower_service::Service;
 
-use super::early::Early;
-use crate::http::served::{Served, ServedFuture, ServedResponse, here};
+use super::early::StartupAnswers;
+use crate::http::service::{NodeService, ServedFuture, ServedResponse, here};
 
 /// One type for both times, so that the server is compiled once.
 #[derive(Clone)]
 pub(super) enum Port {
-    Starting(Arc<Early>),
-    Running(Served),
+    Starting(Arc<StartupAnswers>),
+    Running(NodeService),
 }
 
 impl Service<Request<Incoming>> for Port {

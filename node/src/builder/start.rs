@@ -12,7 +12,7 @@ use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget};
 use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::sync::watch;
 
-use super::early::{Early, NotYet};
+use super::early::{NotYet, StartupAnswers};
 use super::network::Network;
 use super::parts::{GroupParts, OfParts};
 use super::port::Port;
@@ -111,7 +111,7 @@ async fn start_core<C: NodeTypeConfig>(
 
 /// Begins to serve once `early` has a cause, and never returns. In an ordinary start, connections wait in the listener.
 async fn serve_early<C: NodeTypeConfig>(
-    mut early: Early,
+    mut early: StartupAnswers,
     listeners: Listeners,
     identity: Arc<dyn IdentityStore<C>>,
     limits: ServerLimits,

@@ -19,12 +19,12 @@ use tokio::sync::{oneshot, watch};
 
 use super::bind::Addresses;
 use super::check;
-use super::early::Early;
+use super::early::StartupAnswers;
 use super::network::AnyNetwork;
 use super::port::Port;
 use super::settings::Settings;
-use crate::arrival::rejoining::{Note, Rejoining};
-use crate::arrival::task::{Arrival, Surroundings};
+use crate::arrival::rejoining::{RejoinNote, Rejoining};
+use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
 use crate::dials::knowledge::Dials;
@@ -33,19 +33,19 @@ use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
 use crate::error::StartError;
 use crate::host::replica::{OwnGroup, Replica, WhichGroup};
-use crate::host::{Host, Open, Phase, ServerTask};
+use crate::host::{Host, OpenParts, Phase, ServerTask};
 use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
 use crate::http::bodies;
-use crate::http::bodies::room::Room;
-use crate::http::served::Served;
+use crate::http::bodies::room::BodyMemory;
+use crate::http::service::NodeService;
 use crate::observe::counters::Counters;
 use crate::observe::report::{DiskCounters, NodeStatus};
 use crate::order::budget::OrderBudget;
 use crate::order::forward::Forwarder;
 use crate::order::message::largest_order;
 use crate::token::enforcement::{self, DemandToken};
-use crate::token::requirement::Requirement;
+use crate::token::requirement::TokenRequirement;
 
 /// A node whose ports are bound and whose store is open.
 pub(super) struct Starting {
@@ -56,7 +56,7 @@ pub(super) struct Starting {
     pub(super) dials: Dials,
     cluster_name: String,
     /// If there is one, the node joins again.
-    note: Option<Note>,
+    note: Option<RejoinNote>,
     rejoining: Arc<Rejoining>,
     gate: Arc<Gate>,
 }
@@ -69,7 +69,7 @@ pub(super) struct Running {
     pub(super) network: AnyNetwork,
     pub(super) disk: DiskCounters,
     pub(super) versions: Arc<Versions>,
-    pub(super) token: Arc<Requirement>,
+    pub(super) token: Arc<TokenRequirement>,
 }
 
 /// The task that forms or joins the cluster, and what it reports.
@@ -125,9 +125,9 @@ impl Starting {
     }
 
     /// What answers while the start waits for a snapshot because of `cause`.
-    pub(super) fn early(&self, cause: watch::Receiver<String>) -> Early {
+    pub(super) fn early(&self, cause: watch::Receiver<String>) -> StartupAnswers {
         let status = NodeStatus { address: self.addresses.advertised.clone(), ..NodeStatus::default() };
-        Early { gate: self.gate.clone(), cause, status }
+        StartupAnswers { gate: self.gate.clone(), cause, status }
     }
 
     /// What the replica `raft` of the group 0 knows of the cluster's version and of its token. `is_set_back` is what its log says.
@@ -139,12 +139,12 @@ impl Starting {
         raft: &dyn AnyRaft,
         identity: &Identity<u64>,
         is_set_back: bool,
-    ) -> Result<(Arc<Versions>, Arc<Requirement>), StartError> {
+    ) -> Result<(Arc<Versions>, Arc<TokenRequirement>), StartError> {
         let versions = Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.clone());
         let versions = Arc::new(if is_set_back { versions.of_an_old_cluster() } else { versions });
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
-        let token = Requirement::new(raft, versions.clone(), joins);
+        let token = TokenRequirement::new(raft, versions.clone(), joins);
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });
         }
@@ -158,7 +158,7 @@ impl Starting {
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
         let Running { raft, groups, bootstrap, network, disk, versions, token } = running;
         let counters = Counters::new();
-        let open = Open {
+        let open = OpenParts {
             bootstrap,
             arriving: task,
             _leaders: counters.watch_leaders(&*raft),
@@ -181,7 +181,7 @@ impl Starting {
             forwarder,
             dials: self.dials.clone(),
             gate: self.gate.clone(),
-            room_for_bodies: Room::new(bodies::share_of(&self.settings.config)),
+            room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
             rejoining: self.rejoining.clone(),
             removing: tokio::sync::Mutex::new(()),
@@ -219,7 +219,7 @@ impl Starting {
             Arrival::Joining(joining) => Waiting::Joining(joining.waiting()),
         };
         let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node);
-        let context = Surroundings {
+        let context = ArrivalContext {
             raft: raft.clone(),
             bootstrap: bootstrap.clone(),
             env: self.env.clone(),
@@ -250,8 +250,8 @@ impl Starting {
             std::mem::take(&mut settings.routes).router(node, has_monitors)
         };
         #[cfg(not(feature = "routes"))]
-        let rest = crate::http::bare::Bare::new(node);
-        Port::Running(Served::new(node, rest))
+        let rest = crate::http::status_only::StatusOnly::new(node);
+        Port::Running(NodeService::new(node, rest))
     }
 
     /// Starts the task that enforces the token, and then that of the server, which runs `serving`.
@@ -291,9 +291,9 @@ impl Settings {
 }
 
 /// The note by which the node joins its cluster again, if its directory has one.
-fn read_note(dir: Option<&Path>) -> Result<Option<Note>, StartError> {
+fn read_note(dir: Option<&Path>) -> Result<Option<RejoinNote>, StartError> {
     let Some(dir) = dir else { return Ok(None) };
-    Note::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
+    RejoinNote::read(dir).map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })
 }
 
 /// Describes who may use the node, for the log.

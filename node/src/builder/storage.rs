@@ -10,7 +10,7 @@ use openraft_storage_sled::{SledOptions, SledStore};
 
 use crate::app::types::NodeTypes;
 #[cfg(feature = "sled")]
-use crate::arrival::rejoining::Note;
+use crate::arrival::rejoining::RejoinNote;
 #[cfg(feature = "sled")]
 use crate::blocking;
 use crate::error::StartError;
@@ -86,7 +86,7 @@ fn open_store<C: NodeTypeConfig>(
     options: SledOptions<u64>,
 ) -> Result<Arc<SledStore<C>>, String> {
     let store = SledStore::<C>::open(dir, options.clone()).map_err(|error| error.to_string())?;
-    let old_store = Note::read(dir)?.and_then(|note| note.old_store);
+    let old_store = RejoinNote::read(dir)?.and_then(|note| note.old_store);
     if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
         return Ok(store);
     }

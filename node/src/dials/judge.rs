@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft_engine::Timestamp;
 
-use super::knowledge::{Dial, Heard};
+use super::knowledge::{Dial, ReportedDials};
 use crate::members::sets::is_quorum;
 
 /// How long a voter must have failed to dial the leader.
@@ -20,14 +20,14 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a leader stays, although voters cannot dial it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stay {
+pub(super) enum WhyStillLeads {
     TooFew,
     NoTarget,
     Lately,
     TransferFailed,
 }
 
-impl Stay {
+impl WhyStillLeads {
     /// Completes "it still leads, because".
     pub(super) fn reason(self) -> &'static str {
         match self {
@@ -45,8 +45,13 @@ pub(super) struct Complaints(BTreeMap<u64, BTreeSet<u64>>);
 impl Complaints {
     /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago, plus the time
     /// that a round of their node takes.
-    pub(super) fn about(me: u64, heard: &BTreeMap<u64, Heard>, now: Timestamp, just: Duration) -> Self {
-        let complaints = heard.iter().filter_map(|(id, Heard { at, dials, round })| {
+    pub(super) fn about(
+        me: u64,
+        heard: &BTreeMap<u64, ReportedDials>,
+        now: Timestamp,
+        just: Duration,
+    ) -> Self {
+        let complaints = heard.iter().filter_map(|(id, ReportedDials { at, dials, round })| {
             let is_new = |dial: &Dial| dial.age.saturating_add(now.since(*at)) <= just.saturating_add(*round);
             dials.get(&me).filter(|dial| is_new(dial) && dial.failing_for >= FAILING_FOR)?;
             let connected = dials.iter().filter(|(_, dial)| is_new(dial) && dial.connected);
@@ -61,15 +66,15 @@ impl Complaints {
     }
 
     /// The nodes that may take over a group with these voters. There is at least one.
-    pub(super) fn targets(&self, voter_sets: &[BTreeSet<u64>]) -> Result<Vec<u64>, Stay> {
+    pub(super) fn targets(&self, voter_sets: &[BTreeSet<u64>]) -> Result<Vec<u64>, WhyStillLeads> {
         if !is_quorum(voter_sets, |id| self.0.contains_key(&id)) {
-            return Err(Stay::TooFew);
+            return Err(WhyStillLeads::TooFew);
         }
         let reach = |id: u64, to: &u64| self.0.get(&id).is_some_and(|connected| connected.contains(to));
         // During a change of members, a voter of only the first set is about to leave.
         let staying = voter_sets.last().into_iter().flatten().copied();
         let targets: Vec<u64> = staying.filter(|to| is_quorum(voter_sets, |id| reach(id, to))).collect();
-        if targets.is_empty() { Err(Stay::NoTarget) } else { Ok(targets) }
+        if targets.is_empty() { Err(WhyStillLeads::NoTarget) } else { Ok(targets) }
     }
 }
 
@@ -102,17 +107,19 @@ impl Transfers {
         group: u64,
         term: u64,
         targets: &[u64],
-    ) -> Result<u64, Stay> {
+    ) -> Result<u64, WhyStillLeads> {
         let failed = match self.0.get(&group) {
             Some(last) if last.term == term && now.since(last.at) < last.pause() => {
-                return Err(Stay::TransferFailed);
+                return Err(WhyStillLeads::TransferFailed);
             }
             Some(last) if last.term == term => last.failed.saturating_add(1),
-            Some(last) if now.since(last.at) < ONCE_IN => return Err(Stay::Lately),
+            Some(last) if now.since(last.at) < ONCE_IN => return Err(WhyStillLeads::Lately),
             _ => 0,
         };
-        let turn =
-            group.wrapping_add(failed.into()).checked_rem(targets.len() as u64).ok_or(Stay::NoTarget)?;
+        let turn = group
+            .wrapping_add(failed.into())
+            .checked_rem(targets.len() as u64)
+            .ok_or(WhyStillLeads::NoTarget)?;
         self.0.insert(group, Transfer { at: now, term, failed });
         Ok(targets[turn as usize])
     }
@@ -148,24 +155,29 @@ mod tests {
     /// all others.
     type Said = (u64, u64, &'static [u64]);
 
-    fn heard(said: &[Said]) -> BTreeMap<u64, Heard> {
+    fn heard(said: &[Said]) -> BTreeMap<u64, ReportedDials> {
         let of = |&(id, failing_for, connected): &Said| {
             let others = (2..=6).filter(|to| *to != id).map(|to| (to, dial(connected.contains(&to), 0, 0)));
             let dials = others.chain([(1, dial(failing_for == 0, 0, failing_for))]).collect();
-            (id, Heard { at: at(100), dials, round: Duration::ZERO })
+            (id, ReportedDials { at: at(100), dials, round: Duration::ZERO })
         };
         said.iter().map(of).collect()
     }
 
-    fn targets(voters: &[&[u64]], heard: &BTreeMap<u64, Heard>, now: u64) -> Result<Vec<u64>, Stay> {
+    fn targets(
+        voters: &[&[u64]],
+        heard: &BTreeMap<u64, ReportedDials>,
+        now: u64,
+    ) -> Result<Vec<u64>, WhyStillLeads> {
         let voter_sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
         Complaints::about(1, heard, at(now), JUST).targets(&voter_sets)
     }
 
     #[test]
     fn the_leader_hands_over_if_a_quorum_cannot_dial_it_and_can_dial_the_target() {
-        use Stay::{NoTarget, TooFew};
-        type Row = (&'static str, &'static [&'static [u64]], &'static [Said], Result<&'static [u64], Stay>);
+        use WhyStillLeads::{NoTarget, TooFew};
+        type Row =
+            (&'static str, &'static [&'static [u64]], &'static [Said], Result<&'static [u64], WhyStillLeads>);
         const THREE: &[&[u64]] = &[&[1, 2, 3]];
         const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
         const JOINT: &[&[u64]] = &[&[1, 2, 3], &[1, 3, 4]];
@@ -200,7 +212,7 @@ mod tests {
     fn a_dial_counts_only_while_it_and_its_report_are_new() {
         let (voters, mut heard): (&[&[u64]], _) = (&[&[1, 2, 3]], heard(&[(2, 5, &[3]), (3, 5, &[2])]));
         assert_eq!(targets(voters, &heard, 105), Ok(vec![2, 3]));
-        assert_eq!(targets(voters, &heard, 106), Err(Stay::TooFew));
+        assert_eq!(targets(voters, &heard, 106), Err(WhyStillLeads::TooFew));
         heard.get_mut(&2).unwrap().dials.insert(3, dial(true, 3, 0));
         assert_eq!(targets(voters, &heard, 103), Ok(vec![2]));
     }
@@ -212,7 +224,7 @@ mod tests {
         slow.round = Duration::from_secs(20);
         slow.dials.insert(1, dial(false, 22, 20));
         assert_eq!(targets(voters, &heard, 103), Ok(vec![2, 3]));
-        assert_eq!(targets(voters, &heard, 104), Err(Stay::TooFew));
+        assert_eq!(targets(voters, &heard, 104), Err(WhyStillLeads::TooFew));
     }
 
     #[test]
@@ -222,12 +234,12 @@ mod tests {
         for (now, group, term, expected) in [
             (0, 0, 1, Ok(2)),
             (0, 7, 1, Ok(3)),
-            (4, 0, 1, Err(Stay::TransferFailed)),
+            (4, 0, 1, Err(WhyStillLeads::TransferFailed)),
             (5, 0, 1, Ok(3)),
-            (6, 7, 3, Err(Stay::Lately)),
-            (59, 7, 3, Err(Stay::Lately)),
+            (6, 7, 3, Err(WhyStillLeads::Lately)),
+            (59, 7, 3, Err(WhyStillLeads::Lately)),
             (60, 7, 3, Ok(3)),
-            (64, 0, 3, Err(Stay::Lately)),
+            (64, 0, 3, Err(WhyStillLeads::Lately)),
             (65, 0, 3, Ok(2)),
         ] {
             assert_eq!(transfers.begin(at(now), group, term, &[2, 3]), expected, "group {group} at {now}");

@@ -1,4 +1,4 @@
-//! `Knowledge`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
+//! `DialResults`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,45 +21,45 @@ pub(super) struct Dial {
 
 /// The dials of another node, and when it has told them.
 #[derive(Clone, Debug)]
-pub(super) struct Heard {
+pub(super) struct ReportedDials {
     pub(super) at: Timestamp,
     pub(super) dials: BTreeMap<u64, Dial>,
     /// How long its last round took. It repeats no dial sooner.
     pub(super) round: Duration,
 }
 
-struct Attempt {
+struct DialAttempt {
     ended: Timestamp,
     failure: Option<String>,
     /// See [`Dial::failing_for`].
     failing_since: Option<Timestamp>,
 }
 
-impl Attempt {
+impl DialAttempt {
     fn failing_for(&self) -> Duration {
         self.failing_since.map_or(Duration::ZERO, |since| self.ended.since(since))
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Knowledge {
+pub(crate) struct DialResults {
     /// Whether this node dials others at all.
     pub(super) dials_others: bool,
-    own: BTreeMap<u64, Attempt>,
+    own: BTreeMap<u64, DialAttempt>,
     /// How long the last round of dials and questions took.
     pub(super) round: Duration,
     /// The nodes that have answered the last question, perhaps on a connection that was opened long ago.
-    pub(super) heard: BTreeMap<u64, Heard>,
+    pub(super) heard: BTreeMap<u64, ReportedDials>,
     /// Why this node still leads, although others cannot dial it.
     pub(super) stays: Vec<String>,
 }
 
-impl Knowledge {
+impl DialResults {
     /// A dial of the node `id` has ended. `leads` says whether it leads a group of this node.
     pub(super) fn note_dial(&mut self, now: Timestamp, id: u64, leads: bool, failure: Option<String>) {
         let before = self.own.get(&id).and_then(|attempt| attempt.failing_since);
         let failing_since = (leads && failure.is_some()).then(|| before.unwrap_or(now));
-        self.own.insert(id, Attempt { ended: now, failure, failing_since });
+        self.own.insert(id, DialAttempt { ended: now, failure, failing_since });
     }
 
     /// The nodes to dial next, of the `known` ones: the leaders, and all whose last dial has failed. If one of those leads, all,
@@ -75,7 +75,7 @@ impl Knowledge {
     }
 
     pub(super) fn dials(&self, now: Timestamp) -> BTreeMap<u64, Dial> {
-        let dial = |attempt: &Attempt| Dial {
+        let dial = |attempt: &DialAttempt| Dial {
             connected: attempt.failure.is_none(),
             age: now.since(attempt.ended),
             failing_for: attempt.failing_for(),
@@ -111,10 +111,10 @@ impl Knowledge {
 
 /// What a node knows of dials. All clones are the same.
 #[derive(Clone, Default)]
-pub(crate) struct Dials(Arc<Mutex<Knowledge>>);
+pub(crate) struct Dials(Arc<Mutex<DialResults>>);
 
 impl Dials {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Knowledge> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DialResults> {
         self.0.lock()
     }
 }
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_failures_in_a_row_count_and_only_those_of_a_leader() {
-        let mut known = Knowledge::default();
+        let mut known = DialResults::default();
         // The second, whether node 1 leads, whether the dial fails, and for how many seconds it has been failing.
         for (now, leads, fails, failing_for) in [
             (0, true, true, 0),
@@ -155,13 +155,13 @@ mod tests {
             );
             assert_eq!(known.why_cut_off(1).is_some(), !failing_for.is_zero(), "at {now}");
         }
-        known.heard.insert(1, Heard { at: at(26), dials: BTreeMap::new(), round: Duration::ZERO });
+        known.heard.insert(1, ReportedDials { at: at(26), dials: BTreeMap::new(), round: Duration::ZERO });
         assert_eq!((known.why_cut_off(1), known.waiting_for().len()), (None, 1), "an old connection works");
     }
 
     #[test]
     fn others_than_leaders_are_dialled_while_a_leader_fails_and_until_they_answer() {
-        let (mut known, all) = (Knowledge::default(), btreeset! { 1, 2, 3 });
+        let (mut known, all) = (DialResults::default(), btreeset! { 1, 2, 3 });
         assert_eq!(known.plan_dials(&all, &btreeset! { 1 }), btreeset! { 1 });
         known.note_dial(at(0), 1, true, refused());
         assert_eq!(known.plan_dials(&all, &btreeset! { 1 }), all);
@@ -174,10 +174,12 @@ mod tests {
 
     #[test]
     fn a_node_is_undialled_as_long_as_any_member_says_so() {
-        let mut known = Knowledge::default();
+        let mut known = DialResults::default();
         let failed = Dial { connected: false, age: Duration::ZERO, failing_for: Duration::ZERO };
         known.note_dial(at(0), 1, true, None);
-        known.heard.insert(2, Heard { at: at(0), dials: btreemap! { 1 => failed }, round: Duration::ZERO });
+        known
+            .heard
+            .insert(2, ReportedDials { at: at(0), dials: btreemap! { 1 => failed }, round: Duration::ZERO });
         assert_eq!(known.undialled(), btreeset! { 1 });
         known.plan_dials(&btreeset! { 1 }, &btreeset! { 1 });
         assert_eq!(known.undialled(), btreeset! {}, "node 2 has left");

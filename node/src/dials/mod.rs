@@ -7,7 +7,7 @@
 //! voters. It tells the results to whoever asks. A leader asks on connections of its own, and alone decides. All this is done once
 //! for each pair of nodes, however many groups they share, and wakes no group.
 //!
-//! - `ties`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell that.
+//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell that.
 //! - `judge`: whether a leader hands over, and to whom.
 //! - `round`: the task that dials, asks and hands over.
 //!
@@ -15,6 +15,6 @@
 
 mod judge;
 pub(crate) mod knowledge;
+mod peers;
 pub(crate) mod report;
 mod round;
-mod ties;

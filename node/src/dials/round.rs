@@ -12,18 +12,18 @@ use openraft_client::api::{Code, ErrorBody};
 use openraft_client::exchange::{Answer, NoAnswer};
 use openraft_engine::ClusterId;
 
-use super::judge::{Complaints, Stay, Transfers};
-use super::knowledge::{Dial, Dials, Heard};
+use super::judge::{Complaints, Transfers, WhyStillLeads};
+use super::knowledge::{Dial, Dials, ReportedDials};
+use super::peers::{Led, Peers};
 use super::report::Report;
-use super::ties::{Led, Ties};
 use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::members::sets::named;
 use crate::order::forward::Forwarder;
 
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
-const CALM: Duration = Duration::from_secs(3);
-const TROUBLED: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+const ROUND_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// How long an answer may take, unless the election timeout is longer. The dialer has its own limits for the connection, because a
 /// name may have several addresses.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ impl Replica {
             forwarder: host.forwarder.clone(),
             dials: host.dials.clone(),
             within: ANSWER_WITHIN.max(Duration::from_millis(host.config.election_timeout_max_ms)),
-            ties: Ties::default(),
+            peers: Peers::default(),
             transfers: Transfers::default(),
         };
         let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(Arc::downgrade(self)).boxed());
@@ -76,15 +76,15 @@ impl Replica {
         let host = &*self.host;
         let is_dialling = host.dials.lock().dials_others;
         let Some(cluster_id) = self.cluster_id().filter(|_| is_dialling) else { return };
-        let mut ties = Ties::default();
-        ties.update(self);
+        let mut peers = Peers::default();
+        peers.update(self);
         let dial = async |id: u64, address: String| {
             let answer = host.forwarder.dial(&address, ANSWER_WITHIN).await;
             let failure = dials_of(id, cluster_id, answer).err();
             host.dials.lock().note_dial(host.env.now(), id, false, failure);
         };
         let dials: Vec<_> =
-            ties.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
+            peers.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
         // A node that has not answered by then counts as before.
         let _ = host.env.timeout(LAST_DIALS_WITHIN, join_all(dials)).await;
     }
@@ -97,25 +97,25 @@ struct Rounds {
     dials: Dials,
     /// The time for each answer.
     within: Duration,
-    ties: Ties,
+    peers: Peers,
     transfers: Transfers,
 }
 
 impl Rounds {
     /// Returns when the node has ended.
     async fn run(mut self, weak: Weak<Replica>) -> Option<()> {
-        let mut next = self.env.now() + CALM;
+        let mut next = self.env.now() + ROUND_INTERVAL;
         loop {
             self.env.sleep_until(next).await;
             let begun = self.env.now();
             let cluster_id = {
                 let node = weak.upgrade()?;
-                self.ties.update(&node);
+                self.peers.update(&node);
                 node.cluster_id()
             };
             if let Some(cluster_id) = cluster_id {
                 self.dial_and_ask(cluster_id).await;
-                self.ties.update(&*weak.upgrade()?);
+                self.peers.update(&*weak.upgrade()?);
                 let transfers = self.decide().into_iter();
                 let transfers = transfers
                     .map(|(group, to)| hand_over(weak.clone(), group, to).map(move |()| group).boxed());
@@ -125,16 +125,21 @@ impl Rounds {
                     self.transfers.end(self.env.now(), group);
                 }
             }
-            next = begun + if self.dials.lock().undialled().is_empty() { CALM } else { TROUBLED };
+            next = begun
+                + if self.dials.lock().undialled().is_empty() {
+                    ROUND_INTERVAL
+                } else {
+                    ROUND_INTERVAL_AFTER_FAILURE
+                };
         }
     }
 
     async fn dial_and_ask(&self, cluster_id: ClusterId) {
         let begun = self.env.now();
-        let known = self.ties.addresses.keys().copied().collect();
-        let due = self.dials.lock().plan_dials(&known, &self.ties.leaders);
+        let known = self.peers.addresses.keys().copied().collect();
+        let due = self.dials.lock().plan_dials(&known, &self.peers.leaders);
         let mut work = Vec::new();
-        for (id, address) in &self.ties.addresses {
+        for (id, address) in &self.peers.addresses {
             work.push(self.ask(cluster_id, *id, address).boxed());
             if due.contains(id) {
                 work.push(self.dial(cluster_id, *id, address).boxed());
@@ -149,7 +154,7 @@ impl Rounds {
         let failure = dials_of(id, cluster_id, answer).err().map(|why| format!("{address} {why}"));
         let mut known = self.dials.lock();
         let (was_lost, connected) = (known.lost_leaders().contains_key(&id), failure.is_none());
-        known.note_dial(self.env.now(), id, self.ties.leaders.contains(&id), failure);
+        known.note_dial(self.env.now(), id, self.peers.leaders.contains(&id), failure);
         match known.lost_leaders().get(&id) {
             Some(why) if !was_lost => tracing::warn!(id = self.me, "{why}"),
             None if was_lost && connected => tracing::info!(id = self.me, "node {id} can be dialled again"),
@@ -161,7 +166,7 @@ impl Rounds {
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
         let mut known = self.dials.lock();
         match dials_of(id, cluster_id, answer) {
-            Ok((dials, round)) => known.heard.insert(id, Heard { at: self.env.now(), dials, round }),
+            Ok((dials, round)) => known.heard.insert(id, ReportedDials { at: self.env.now(), dials, round }),
             Err(_) => known.heard.remove(&id),
         };
     }
@@ -169,11 +174,14 @@ impl Rounds {
     /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters complain.
     fn decide(&mut self) -> Vec<(u64, u64)> {
         // The reports have aged during this round. A voter pauses between its rounds, and its present one may be slower than the last.
-        let (now, just) = (self.env.now(), self.dials.lock().round.max(self.within) + TROUBLED + self.within);
+        let (now, just) = (
+            self.env.now(),
+            self.dials.lock().round.max(self.within) + ROUND_INTERVAL_AFTER_FAILURE + self.within,
+        );
         let complaints = Complaints::about(self.me, &self.dials.lock().heard, now, just);
         self.transfers.forget_old(now);
-        let (mut handed, mut stays) = (Vec::new(), BTreeMap::<Stay, BTreeSet<u64>>::new());
-        for (voter_sets, groups) in &self.ties.led {
+        let (mut handed, mut stays) = (Vec::new(), BTreeMap::<WhyStillLeads, BTreeSet<u64>>::new());
+        for (voter_sets, groups) in &self.peers.led {
             let complaining = complaints.among(voter_sets);
             if complaining.is_empty() {
                 continue;
@@ -201,8 +209,8 @@ impl Rounds {
         handed
     }
 
-    fn note_stays(&self, stays: BTreeMap<Stay, BTreeSet<u64>>) {
-        let sentence = |(why, voters): (Stay, BTreeSet<u64>)| {
+    fn note_stays(&self, stays: BTreeMap<WhyStillLeads, BTreeSet<u64>>) {
+        let sentence = |(why, voters): (WhyStillLeads, BTreeSet<u64>)| {
             format!(
                 "{} cannot dial this node. It still leads, because {}",
                 named("node", &voters),

@@ -24,11 +24,11 @@ use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
 use crate::http::access::Gate;
-use crate::http::bodies::room::Room;
+use crate::http::bodies::room::BodyMemory;
 use crate::observe::counters::Counters;
 use crate::observe::report::DiskCounters;
 use crate::order::forward::Forwarder;
-use crate::token::requirement::{Requirement, TokenNetwork};
+use crate::token::requirement::{TokenNetwork, TokenRequirement};
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the group 0 does.
 pub(crate) struct Host {
@@ -56,19 +56,19 @@ pub(crate) struct Host {
     /// Who may do what.
     pub(crate) gate: Arc<Gate>,
     /// The memory for the bodies of requests that are arriving.
-    pub(crate) room_for_bodies: Room,
+    pub(crate) room_for_bodies: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// Whether the cluster requires the token.
-    pub(crate) token: Arc<Requirement>,
+    pub(crate) token: Arc<TokenRequirement>,
     pub(crate) phase: watch::Sender<Phase>,
     /// `None` after [`close`](Self::close).
-    pub(crate) open: Mutex<Option<Open>>,
+    pub(crate) open: Mutex<Option<OpenParts>>,
 }
 
-/// How far the node is in ending.
+/// How far the shutdown of the node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     Running,
@@ -80,7 +80,7 @@ pub(crate) enum Phase {
 
 /// The values that use the store. A shutdown drops them, so the directory may be opened again even if there are still handles to
 /// the node.
-pub(crate) struct Open {
+pub(crate) struct OpenParts {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) arriving: TaskHandle,
     /// Counts the changes of the leader.
@@ -97,7 +97,7 @@ pub(crate) struct ServerTask {
     pub(crate) ended: oneshot::Receiver<()>,
 }
 
-impl Drop for Open {
+impl Drop for OpenParts {
     fn drop(&mut self) {
         self.arriving.abort();
         if let Some(server) = &self.server {
@@ -107,7 +107,7 @@ impl Drop for Open {
 }
 
 impl Host {
-    pub(crate) fn open(&self) -> MutexGuard<'_, Option<Open>> {
+    pub(crate) fn open(&self) -> MutexGuard<'_, Option<OpenParts>> {
         self.open.lock()
     }
 

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::admin::error::{AdminError, AdminErrorCode};
-use super::admin::held::Held;
+use super::admin::weak_node::WeakNode;
 use crate::app::shared::SharedApp;
 use crate::app::types::NodeTypes;
 use crate::host::replica::Replica;
@@ -30,7 +30,7 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn write(
         &self,
         node: &Replica,
-        form: Form,
+        form: Encoding,
         session: Option<ClientSession>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
@@ -38,7 +38,7 @@ pub(crate) trait ServedApp: Send + Sync {
     async fn read(
         &self,
         node: &Replica,
-        form: Form,
+        form: Encoding,
         consistency: Consistency,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
@@ -53,7 +53,7 @@ where
     async fn write(
         &self,
         node: &Replica,
-        form: Form,
+        form: Encoding,
         session: Option<ClientSession>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
@@ -70,7 +70,7 @@ where
     async fn read(
         &self,
         node: &Replica,
-        form: Form,
+        form: Encoding,
         consistency: Consistency,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
@@ -84,7 +84,7 @@ where
     }
 }
 
-type Serving = State<(Held, Arc<dyn ServedApp>)>;
+type Serving = State<(WeakNode, Arc<dyn ServedApp>)>;
 
 /// `/session`, `/write` and `/read`. They do not keep the node alive.
 pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
@@ -92,17 +92,17 @@ pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
         .route("/session", post(open_session))
         .route("/write", post(write))
         .route("/read", post(read))
-        .with_state((Held::of(node), app))
+        .with_state((WeakNode::of(node), app))
 }
 
 /// How the values in a request and its answer are encoded.
 #[derive(Clone, Copy)]
-pub(crate) enum Form {
+pub(crate) enum Encoding {
     Json,
     Postcard,
 }
 
-impl Form {
+impl Encoding {
     fn of(headers: &HeaderMap) -> Self {
         let kind = headers.get(header::CONTENT_TYPE);
         if kind.is_some_and(|kind| kind == POSTCARD) { Self::Postcard } else { Self::Json }
@@ -152,8 +152,8 @@ struct SessionAnswer {
     session: String,
 }
 
-async fn open_session(State((held, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
-    let (node, form) = (held.node()?, Form::of(&headers));
+async fn open_session(State((weak, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
+    let (node, form) = (weak.node()?, Encoding::of(&headers));
     let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
     let encoded = form.encode(&SessionAnswer { session: format!("{:032x}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
@@ -193,12 +193,12 @@ fn write_failed(node: &Replica, error: WriteError) -> AdminError {
 }
 
 async fn write(
-    State((held, app)): Serving,
+    State((weak, app)): Serving,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form, session) = (held.node()?, Form::of(&headers), session(&uri)?);
+    let (node, form, session) = (weak.node()?, Encoding::of(&headers), session(&uri)?);
     let body = whole(&node, body).await?;
     let reply = app.write(&node, form, session, body).await?;
     Ok(form.answer(&node, reply))
@@ -238,12 +238,12 @@ fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
 }
 
 async fn read(
-    State((held, app)): Serving,
+    State((weak, app)): Serving,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form, consistency) = (held.node()?, Form::of(&headers), consistency(&uri)?);
+    let (node, form, consistency) = (weak.node()?, Encoding::of(&headers), consistency(&uri)?);
     let body = whole(&node, body).await?;
     let answer = app.read(&node, form, consistency, body).await?;
     Ok(form.answer(&node, answer))
@@ -255,10 +255,10 @@ mod tests {
 
     #[test]
     fn numbers_travel_in_json_without_a_change() {
-        let body = Form::Json.encode(&(u128::MAX, 0.1_f32)).unwrap();
+        let body = Encoding::Json.encode(&(u128::MAX, 0.1_f32)).unwrap();
         assert_eq!(body, format!("[{},0.1]", u128::MAX).into_bytes());
         for number in (1..=1_000).map(|divisor| 1.0 / f64::from(divisor)) {
-            assert_eq!(Form::Json.decode::<f64>(&serde_json::to_vec(&number).unwrap()), Ok(number));
+            assert_eq!(Encoding::Json.decode::<f64>(&serde_json::to_vec(&number).unwrap()), Ok(number));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a node answers on its port, besides the messages of Raft.
 //!
-//! `served` takes every request: `access` decides who may do what, and `deadline` ends its calls before its client gives up.
+//! `service` takes every request: `access` decides who may do what, and `deadline` ends its calls before its client gives up.
 //! `routes` puts together `admin`, `clients` and the application's routes, each behind one of the `guards`. `bodies` reads the
 //! bodies of requests.
 
@@ -8,8 +8,6 @@ pub(crate) mod access;
 #[cfg(feature = "routes")]
 pub(crate) mod admin;
 pub(crate) mod answers;
-#[cfg(not(feature = "routes"))]
-pub(crate) mod bare;
 pub(crate) mod bodies;
 #[cfg(feature = "routes")]
 pub(crate) mod clients;
@@ -18,4 +16,6 @@ pub(crate) mod deadline;
 mod guards;
 #[cfg(feature = "routes")]
 pub(crate) mod routes;
-pub(crate) mod served;
+pub(crate) mod service;
+#[cfg(not(feature = "routes"))]
+pub(crate) mod status_only;

@@ -22,7 +22,7 @@ pub(crate) struct Routes {
     /// Those of the application for which it names no role.
     pub(crate) application: Option<Make>,
     pub(crate) by_role: Vec<(Role, Make)>,
-    /// Those for [`Client`](crate::Client). `served` checks their role.
+    /// Those for [`Client`](crate::Client). `service` checks their role.
     pub(crate) clients: Option<Make>,
 }
 

@@ -8,7 +8,7 @@ use openraft_client::shared::values;
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::arrival::rejoining::Note;
+use crate::arrival::rejoining::RejoinNote;
 use crate::host::replica::Replica;
 use crate::order::message::{Address, Order};
 
@@ -72,7 +72,7 @@ impl Replica {
             false => return Err("the leader still has it as a member".to_owned()),
         }
         let is_new = is_sound && !self.raft.is_initialized();
-        let note = Note {
+        let note = RejoinNote {
             old_store: (!is_new).then_some(own.store_id),
             members: order.members.into_values().collect(),
             promote: self.is_meant_to_vote(),

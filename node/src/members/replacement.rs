@@ -41,7 +41,7 @@ pub struct Replacement {
 
 /// The steps that are left.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Plan {
+struct ReplacementPlan {
     /// The node is a sound member.
     takes_part: bool,
     remove: bool,
@@ -64,7 +64,7 @@ fn named_store(group: &FoundGroup<'_>, id: u64) -> Option<StoreId> {
 }
 
 /// Decides what is left to do for the node `id`. An error is the reason to do nothing.
-fn plan(census: &Census, id: u64) -> Result<Plan, String> {
+fn plan(census: &Census, id: u64) -> Result<ReplacementPlan, String> {
     let is_sound = |node: &Holdings| {
         let is_member = census.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
         is_member && !node.stopped && node.unfit.is_none()
@@ -101,7 +101,7 @@ fn plan(census: &Census, id: u64) -> Result<Plan, String> {
             ));
         }
     }
-    Ok(Plan {
+    Ok(ReplacementPlan {
         takes_part,
         remove: member.is_some() && !takes_part,
         tell: found.filter(|node| node.can_rejoin && !takes_part).map(|node| node.store_id),
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn each_call_takes_the_steps_that_are_left() {
         let old = || vec![OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) }];
-        let steps = |remove, tell: Option<u64>| Plan {
+        let steps = |remove, tell: Option<u64>| ReplacementPlan {
             takes_part: false,
             remove,
             tell: tell.map(store),
@@ -319,14 +319,14 @@ mod tests {
         let mut back = sound().changed(3, wiped);
         back.members.get_mut(&3).unwrap().0 = store(99);
         for (census, expected) in [
-            (sound(), Plan { takes_part: true, ..Plan::default() }),
+            (sound(), ReplacementPlan { takes_part: true, ..ReplacementPlan::default() }),
             (sound().changed(3, set_back), steps(true, Some(3))),
             (sound().changed(3, |node| node.groups[0].unfit = Some(Unfit::LostVote)), steps(true, Some(3))),
             (sound().changed(3, |node| node.groups[0].info.role = "failed".to_owned()), steps(true, Some(3))),
             (sound().changed(3, wiped), steps(true, Some(99))),
             (cluster(3, &[1, 2]).with(7, &[1, 2, 3]), steps(true, None)),
             (removed, steps(false, Some(3))),
-            (back, Plan { takes_part: true, ..steps(false, None) }),
+            (back, ReplacementPlan { takes_part: true, ..steps(false, None) }),
         ] {
             assert_eq!(plan(&census, 3), Ok(expected), "{census:?}");
         }

@@ -40,9 +40,9 @@ impl EncodeMetric for Times {
 }
 
 /// The metrics of one answer.
-struct Shown(Registry);
+struct Exposition(Registry);
 
-impl Shown {
+impl Exposition {
     fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
         let gauge = Gauge::<i64>::default();
         gauge.set(value.try_into().unwrap_or(i64::MAX));
@@ -88,7 +88,7 @@ impl Replica {
     /// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
     pub(crate) fn prometheus(&self) -> String {
         let (status, metrics) = (self.status(), self.raft.metrics());
-        let mut shown = Shown(Registry::with_prefix("raft"));
+        let mut shown = Exposition(Registry::with_prefix("raft"));
         let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
         let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
         shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));

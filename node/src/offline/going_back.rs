@@ -6,7 +6,7 @@ use openraft_adapters::StorageError;
 use openraft_storage_sled::{GoBackError, SledStore};
 
 use super::any_types::AnyTypes;
-use crate::arrival::versions::record::Record;
+use crate::arrival::versions::record::VersionRecord;
 
 /// Makes the directory of a node that does not run ready for the oldest release that knows the version of its cluster: 0.1.0 for
 /// version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`](openraft_storage_sled::Release::oldest_for) then says which it is.
@@ -21,6 +21,6 @@ use crate::arrival::versions::record::Record;
 pub async fn go_back(dir: impl AsRef<Path>) -> Result<(), GoBackError> {
     SledStore::<AnyTypes>::go_back(dir.as_ref()).await?;
     // The record says that this node knows a version which the earlier release may not know.
-    Record::remove(dir.as_ref())
+    VersionRecord::remove(dir.as_ref())
         .map_err(|error| StorageError::new("removing the record that the cluster is new", &error).into())
 }

@@ -53,9 +53,11 @@ pub(crate) async fn take_order(
 /// Passes the order in `body` to the replica of `group`, or of the node's own group.
 async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: &[u8]) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-        None => judge(&node.host, &*node.raft, node.cluster_id(), caller, body).await,
+        None => check_and_carry_out(&node.host, &*node.raft, node.cluster_id(), caller, body).await,
         Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
-            Some(replica) => judge(&node.host, &*replica.raft, replica.group_id, caller, body).await,
+            Some(replica) => {
+                check_and_carry_out(&node.host, &*replica.raft, replica.group_id, caller, body).await
+            }
             None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
         },
         Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
@@ -64,7 +66,7 @@ async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: 
 
 /// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`, whose replica
 /// is `raft`.
-async fn judge(
+async fn check_and_carry_out(
     host: &Host,
     raft: &dyn AnyRaft,
     cluster_id: Option<ClusterId>,

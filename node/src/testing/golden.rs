@@ -17,9 +17,9 @@ Of an order: whom it is for, then the order. Proposals are strings.";
 
 /// Compared by what it shows of itself, which is all of it.
 #[derive(Debug)]
-struct Shown<V>(V);
+struct ByDebug<V>(V);
 
-impl<V: Debug> PartialEq for Shown<V> {
+impl<V: Debug> PartialEq for ByDebug<V> {
     fn eq(&self, other: &Self) -> bool {
         format!("{self:?}") == format!("{other:?}")
     }
@@ -28,19 +28,19 @@ impl<V: Debug> PartialEq for Shown<V> {
 fn order(name: &str, order: Order<String>) -> Golden {
     let address = Address { to: 3, cluster_id: ClusterId(0xfeed << 100), within_ms: 5_000 };
     let head = encode_value(&address).len();
-    let encode = |Shown((address, order)): &Shown<(Address, Order<String>)>| {
+    let encode = |ByDebug((address, order)): &ByDebug<(Address, Order<String>)>| {
         [encode_value(address), encode_value(order)].concat()
     };
     let decode = |bytes: &[u8]| {
         let (address, order) = Address::split(bytes)?;
-        Ok(Shown((address, decode_value(order)?)))
+        Ok(ByDebug((address, decode_value(order)?)))
     };
-    Golden::new(name, Shown((address, order)), encode, decode).cut_at(&[head])
+    Golden::new(name, ByDebug((address, order)), encode, decode).cut_at(&[head])
 }
 
 fn outcome(name: &str, outcome: Outcome) -> Golden {
-    let decode = |bytes: &[u8]| decode_value(bytes).map(Shown);
-    Golden::new(name, Shown(outcome), |Shown(outcome)| encode_value(outcome), decode)
+    let decode = |bytes: &[u8]| decode_value(bytes).map(ByDebug);
+    Golden::new(name, ByDebug(outcome), |ByDebug(outcome)| encode_value(outcome), decode)
 }
 
 fn changes() -> Vec<Golden> {

@@ -1,4 +1,4 @@
-//! `Requirement`: whether a node takes the token to be required now.
+//! `TokenRequirement`: whether a node takes the token to be required now.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use crate::erased::raft::AnyRaft;
 pub(crate) type TokenNetwork = Result<Arc<dyn AnyTokenNetwork>, &'static str>;
 
 /// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that replica, and its metrics.
-pub(crate) struct Requirement {
+pub(crate) struct TokenRequirement {
     pub(super) versions: Arc<Versions>,
     /// The membership in force at the start. A store learns only with its next write that an entry is committed, so this one counts
     /// as committed until another is in force.
@@ -24,7 +24,7 @@ pub(crate) struct Requirement {
     pub(super) has_stopped_the_node: AtomicBool,
 }
 
-impl Requirement {
+impl TokenRequirement {
     /// Call this before the server starts.
     pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, joins: bool) -> Arc<Self> {
         let found = raft.metrics().membership.log_id;

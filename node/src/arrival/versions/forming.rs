@@ -8,8 +8,8 @@ use openraft_adapters::{FormReply, FormRequest, NetworkError};
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Replica, StoreId};
 use parking_lot::Mutex;
 
-use super::record::Record;
-use super::{Plan, Versions};
+use super::record::VersionRecord;
+use super::{RaisePlan, Versions};
 use crate::erased::bootstrap::{AnyBootstrap, AnyFormationNetwork, AnyTokenNetwork};
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
@@ -40,8 +40,8 @@ impl AskVersions {
             return;
         }
         let (store_id, cluster_id) = (self.store_id, self.cluster_id);
-        if let Some(Plan::Agreed { version, requires_token }) = plan {
-            self.versions.store(Some(Record { store_id, cluster_id, version, requires_token })).await;
+        if let Some(RaisePlan::Agreed { version, requires_token }) = plan {
+            self.versions.store(Some(VersionRecord { store_id, cluster_id, version, requires_token })).await;
         }
         self.versions.plan.send_replace(plan);
     }
@@ -84,12 +84,12 @@ impl AnyFormationNetwork for AskVersions {
 }
 
 /// The plan for a cluster whose other nodes know these versions. `None` if it keeps the first version.
-fn plan(known: &[Option<ClusterVersion>], has_token: bool) -> Option<Plan> {
+fn plan(known: &[Option<ClusterVersion>], has_token: bool) -> Option<RaisePlan> {
     match known.iter().flatten().copied().fold(ClusterVersion::NEWEST, ClusterVersion::min) {
         common if common <= ClusterVersion::FIRST => None,
-        _ if known.contains(&None) => Some(Plan::Ask),
+        _ if known.contains(&None) => Some(RaisePlan::Ask),
         version => {
-            Some(Plan::Agreed { version, requires_token: has_token && version >= ClusterVersion::TOKEN })
+            Some(RaisePlan::Agreed { version, requires_token: has_token && version >= ClusterVersion::TOKEN })
         }
     }
 }
@@ -102,14 +102,14 @@ mod tests {
     fn a_new_cluster_gets_the_newest_version_that_all_its_nodes_know() {
         let [first, stated, newest] = [ClusterVersion::FIRST, ClusterVersion::STATED, ClusterVersion::NEWEST];
         let later = ClusterVersion(newest.0 + 1);
-        let agreed = |version| Some(Plan::Agreed { version, requires_token: false });
+        let agreed = |version| Some(RaisePlan::Agreed { version, requires_token: false });
         for (known, planned) in [
             (vec![], agreed(newest)),
             (vec![Some(newest), Some(later)], agreed(newest)),
             (vec![Some(newest), Some(stated)], agreed(stated)),
             (vec![Some(newest), Some(first)], None),
             (vec![None, Some(first)], None),
-            (vec![None, Some(newest)], Some(Plan::Ask)),
+            (vec![None, Some(newest)], Some(RaisePlan::Ask)),
         ] {
             assert_eq!(plan(&known, false), planned, "{known:?}");
         }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_new_cluster_with_a_token_requires_it_unless_a_node_runs_an_earlier_release() {
         for (version, requires_token) in [(ClusterVersion::TOKEN, true), (ClusterVersion::SESSIONS, false)] {
-            assert_eq!(plan(&[Some(version)], true), Some(Plan::Agreed { version, requires_token }));
+            assert_eq!(plan(&[Some(version)], true), Some(RaisePlan::Agreed { version, requires_token }));
         }
     }
 }

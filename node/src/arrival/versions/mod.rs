@@ -18,7 +18,7 @@ use openraft_adapters::{Env, Identity};
 use openraft_engine::{ChangeRefused, ClusterVersion};
 use tokio::sync::watch;
 
-use self::record::Record;
+use self::record::VersionRecord;
 use crate::erased::error::{CallError, ChangeError};
 use crate::erased::metrics::{Metrics, MetricsReader};
 use crate::erased::raft::AnyRaft;
@@ -30,7 +30,7 @@ const SESSION_WAITS: Duration = Duration::from_secs(2);
 
 /// How the version of a new cluster is raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Plan {
+enum RaisePlan {
     /// All nodes that formed it know this version. Any leader raises it.
     Agreed { version: ClusterVersion, requires_token: bool },
     /// It is not known what they know. The first leader raises it to the newest version, if all show that they know it.
@@ -39,12 +39,12 @@ enum Plan {
 
 pub(crate) struct Versions {
     env: Env,
-    /// Those of the group 0.
+    /// The metrics of the group 0.
     metrics: MetricsReader,
     /// Where the record is kept. A node with stores of its own keeps the plan only in memory.
     dir: Option<PathBuf>,
     /// `None` if the cluster is not new, or is raised.
-    plan: watch::Sender<Option<Plan>>,
+    plan: watch::Sender<Option<RaisePlan>>,
     /// Whether the cluster may be new, if this node takes part in forming it.
     may_be_new: bool,
     /// Whether the last attempt to follow the plan has failed because a member does not answer.
@@ -56,12 +56,12 @@ pub(crate) struct Versions {
 impl Versions {
     /// `raft` is the replica of the group 0, whose store has this `identity` and is in `dir`.
     pub(crate) fn new(env: Env, raft: &dyn AnyRaft, identity: &Identity<u64>, dir: Option<PathBuf>) -> Self {
-        let record = dir.as_deref().and_then(Record::read).filter(|record| record.is_of(identity));
+        let record = dir.as_deref().and_then(VersionRecord::read).filter(|record| record.is_of(identity));
         Self {
             env,
             metrics: raft.metrics_reader(),
             dir,
-            plan: watch::Sender::new(record.map(|record| Plan::Agreed {
+            plan: watch::Sender::new(record.map(|record| RaisePlan::Agreed {
                 version: record.version(),
                 requires_token: record.requires_token,
             })),
@@ -80,7 +80,7 @@ impl Versions {
     pub(crate) fn for_groups(&self) -> ClusterVersion {
         // Read the plan first: it ends after the version was committed.
         let agreed = match *self.plan.borrow() {
-            Some(Plan::Agreed { version, .. }) => version,
+            Some(RaisePlan::Agreed { version, .. }) => version,
             _ => ClusterVersion::FIRST,
         };
         agreed.max(self.committed(&(self.metrics)()))
@@ -88,13 +88,13 @@ impl Versions {
 
     /// Whether the cluster has formed with a token, and the entry that requires it may not be committed yet.
     pub(crate) fn plans_to_require_token(&self) -> bool {
-        matches!(*self.plan.borrow(), Some(Plan::Agreed { requires_token: true, .. }))
+        matches!(*self.plan.borrow(), Some(RaisePlan::Agreed { requires_token: true, .. }))
     }
 
     /// Completes at the first change of the plan after this call.
     pub(crate) fn plan_changed(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut plans = self.plan.subscribe();
-        // This value has the sender.
+        // The channel cannot close: `self` holds its sender.
         async move { plans.changed().await.unwrap_or_default() }
     }
 
@@ -118,30 +118,34 @@ impl Versions {
     }
 
     /// Returns when the version is raised, or will not be. `None` if the node has ended before.
-    async fn follow(&self, plan: Plan, raft: &dyn AnyRaft) -> Option<()> {
+    async fn follow(&self, plan: RaisePlan, raft: &dyn AnyRaft) -> Option<()> {
         let to = match plan {
-            Plan::Agreed { version, .. } => version,
-            Plan::Ask => ClusterVersion::NEWEST,
+            RaisePlan::Agreed { version, .. } => version,
+            RaisePlan::Ask => ClusterVersion::NEWEST,
         };
-        let is_over = |m: &Metrics| self.committed(m) >= to || (plan == Plan::Ask && m.follows());
+        let is_over = |m: &Metrics| self.committed(m) >= to || (plan == RaisePlan::Ask && m.follows());
         loop {
             let due = raft.wait_for(|m| is_over(m) || m.leads());
             if is_over(&due.await?) {
                 return Some(());
             }
             let raised = match plan {
-                Plan::Agreed { requires_token, .. } => raft.raise_agreed_version(to, requires_token).await,
-                Plan::Ask => raft.raise_version(Some(to)).await,
+                RaisePlan::Agreed { requires_token, .. } => {
+                    raft.raise_agreed_version(to, requires_token).await
+                }
+                RaisePlan::Ask => raft.raise_version(Some(to)).await,
             };
-            match Attempt::of(raised) {
-                Attempt::Raised => {
+            match RaiseAttempt::of(raised) {
+                RaiseAttempt::Raised => {
                     // The plan must not end before the core has published the entry: the token would not be demanded in between.
                     raft.wait_for(|m| self.committed(m) >= to).await?;
                     return Some(());
                 }
-                Attempt::Impossible => return Some(()),
-                Attempt::Ended => return None,
-                attempt => self.lacks_an_answer.store(attempt == Attempt::LacksAnAnswer, Ordering::Relaxed),
+                RaiseAttempt::Impossible => return Some(()),
+                RaiseAttempt::Ended => return None,
+                attempt => {
+                    self.lacks_an_answer.store(attempt == RaiseAttempt::LacksAnAnswer, Ordering::Relaxed)
+                }
             }
             self.env.sleep(PAUSE).await;
         }
@@ -158,14 +162,14 @@ impl Versions {
         }
         let mut lacks_an_answer = false;
         let raised = async {
-            // This value has the sender.
+            // The channel cannot close: `self` holds its sender.
             let _ = self.plan.subscribe().wait_for(Option::is_none).await;
             // A group that is behind its cluster need not wait for the next round of upkeep.
             let to = self.for_groups();
             while to >= ClusterVersion::SESSIONS && !has_sessions(&raft.metrics()) {
-                match Attempt::of(raft.raise_version(Some(to)).await) {
-                    Attempt::Raised | Attempt::Impossible | Attempt::Ended => break,
-                    attempt => lacks_an_answer = attempt == Attempt::LacksAnAnswer,
+                match RaiseAttempt::of(raft.raise_version(Some(to)).await) {
+                    RaiseAttempt::Raised | RaiseAttempt::Impossible | RaiseAttempt::Ended => break,
+                    attempt => lacks_an_answer = attempt == RaiseAttempt::LacksAnAnswer,
                 }
                 self.env.sleep(PAUSE).await;
             }
@@ -179,11 +183,11 @@ impl Versions {
     }
 
     /// Makes the record durable, or removes it.
-    async fn store(&self, record: Option<Record>) {
+    async fn store(&self, record: Option<VersionRecord>) {
         let Some(dir) = self.dir.clone() else { return };
         let stored = tokio::task::spawn_blocking(move || match record {
             Some(record) => record.write(&dir),
-            None => Record::remove(&dir),
+            None => VersionRecord::remove(&dir),
         });
         if let Ok(Err(error)) = stored.await {
             tracing::warn!(%error, "the file `{}` in the node's directory cannot be changed", record::FILE);
@@ -193,7 +197,7 @@ impl Versions {
 
 /// What has come of an attempt to raise the version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Attempt {
+enum RaiseAttempt {
     Raised,
     /// A member does not know the version.
     Impossible,
@@ -204,7 +208,7 @@ enum Attempt {
     Ended,
 }
 
-impl Attempt {
+impl RaiseAttempt {
     fn of<T>(raised: Result<T, ChangeError>) -> Self {
         match raised {
             Ok(_) => Self::Raised,

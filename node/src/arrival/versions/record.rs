@@ -15,7 +15,7 @@ pub(super) const FILE: &str = "first-version";
 const MAX_BYTES: u64 = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct VersionRecord {
     pub(super) store_id: StoreId,
     pub(super) cluster_id: ClusterId,
     pub(super) version: ClusterVersion,
@@ -24,7 +24,7 @@ pub(crate) struct Record {
     pub(super) requires_token: bool,
 }
 
-impl Record {
+impl VersionRecord {
     /// `None` also if the file is damaged: then an operator can still raise the version.
     pub(super) fn read(dir: &Path) -> Option<Self> {
         let mut bytes = Vec::new();
@@ -69,9 +69,10 @@ mod tests {
     fn a_record_counts_only_whole_and_only_for_its_store_and_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let (store_id, cluster_id) = (StoreId(u128::MAX), ClusterId(u128::MAX - 1));
-        let record = Record { store_id, cluster_id, version: ClusterVersion::TOKEN, requires_token: true };
+        let record =
+            VersionRecord { store_id, cluster_id, version: ClusterVersion::TOKEN, requires_token: true };
         record.write(dir.path()).unwrap();
-        assert_eq!(Record::read(dir.path()), Some(record));
+        assert_eq!(VersionRecord::read(dir.path()), Some(record));
 
         let of = |store_id, cluster_id| {
             let replica = Replica { node_id: 1, store_id };
@@ -85,10 +86,10 @@ mod tests {
         let whole = fs::read(dir.path().join(FILE)).unwrap();
         for length in 0..whole.len() {
             fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
-            assert_eq!(Record::read(dir.path()), None, "cut to {length} bytes");
+            assert_eq!(VersionRecord::read(dir.path()), None, "cut to {length} bytes");
         }
         for _ in 0..2 {
-            Record::remove(dir.path()).unwrap();
+            VersionRecord::remove(dir.path()).unwrap();
         }
     }
 }

@@ -2,10 +2,10 @@
 
 pub(crate) mod answers;
 pub(crate) mod error;
-pub(crate) mod held;
 mod monitor;
 mod operator;
 pub(crate) mod queries;
+pub(crate) mod weak_node;
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use axum::Router;
 use axum::routing::{get, post, put};
 use openraft_network_http::Role;
 
-use self::held::Held;
+use self::weak_node::WeakNode;
 use super::guards::needing;
 use crate::host::replica::Replica;
 
@@ -40,8 +40,9 @@ impl Replica {
             .route("/require-token", post(operator::require_token).delete(operator::require_token))
             .route("/snapshot", post(operator::snapshot))
             .route("/backup", get(operator::backup));
-        let guarded =
-            |role, routes: Router<Held>| needing(role, &self.host.gate, routes.with_state(Held::of(self)));
+        let guarded = |role, routes: Router<WeakNode>| {
+            needing(role, &self.host.gate, routes.with_state(WeakNode::of(self)))
+        };
         guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
     }
 }

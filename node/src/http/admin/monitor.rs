@@ -10,8 +10,8 @@ use openraft_client::api::AT_OTHER_ADDRESS;
 
 use super::answers::HealthAnswer;
 use super::error::{AdminError, AdminErrorCode};
-use super::held::Held;
 use super::queries::{WithinQuery, query};
+use super::weak_node::WeakNode;
 use crate::http::access::may_name_peers;
 use crate::members::census::{CENSUS_WITHIN, GroupsHealth};
 use crate::observe::group_info::GroupInfo;
@@ -19,8 +19,8 @@ use crate::observe::metrics::PROMETHEUS;
 use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
 use crate::observe::status::members;
 
-pub(super) async fn status(State(held): State<Held>) -> Result<Json<NodeStatus>, AdminError> {
-    let mut status = held.node()?.status();
+pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
+    let mut status = weak.node()?.status();
     if !may_name_peers() {
         status.leader_address = None;
         status.details.insert(AT_OTHER_ADDRESS.to_owned(), true.into());
@@ -28,29 +28,29 @@ pub(super) async fn status(State(held): State<Held>) -> Result<Json<NodeStatus>,
     Ok(Json(status))
 }
 
-pub(super) async fn list(State(held): State<Held>) -> Result<Json<Vec<MemberStatus>>, AdminError> {
-    let node = held.node()?;
+pub(super) async fn list(State(weak): State<WeakNode>) -> Result<Json<Vec<MemberStatus>>, AdminError> {
+    let node = weak.node()?;
     let metrics = node.raft.metrics();
     Ok(Json(members(&metrics)))
 }
 
-pub(super) async fn groups(State(held): State<Held>) -> Result<Json<Vec<GroupInfo>>, AdminError> {
-    Ok(Json(held.node()?.group_list()))
+pub(super) async fn groups(State(weak): State<WeakNode>) -> Result<Json<Vec<GroupInfo>>, AdminError> {
+    Ok(Json(weak.node()?.group_list()))
 }
 
 /// The status of every node.
-pub(super) async fn cluster(State(held): State<Held>) -> Result<Json<Vec<FoundNode>>, AdminError> {
-    Ok(Json(held.node()?.cluster_status().await))
+pub(super) async fn cluster(State(weak): State<WeakNode>) -> Result<Json<Vec<FoundNode>>, AdminError> {
+    Ok(Json(weak.node()?.cluster_status().await))
 }
 
 /// The state of the groups of all members.
 pub(super) async fn groups_health(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     uri: Uri,
 ) -> Result<Json<GroupsHealth>, AdminError> {
     let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
     let within = within_ms.map_or(CENSUS_WITHIN, Duration::from_millis).min(CENSUS_WITHIN);
-    Ok(Json(held.node()?.groups_health(within).await))
+    Ok(Json(weak.node()?.groups_health(within).await))
 }
 
 /// A page that shows the cluster.
@@ -68,8 +68,8 @@ pub(super) async fn page() -> Response {
     (headers, include_str!("ui.html")).into_response()
 }
 
-pub(super) async fn metrics(State(held): State<Held>) -> Result<Response, AdminError> {
-    let text = held.node()?.prometheus();
+pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, AdminError> {
+    let text = weak.node()?.prometheus();
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }
 
@@ -79,8 +79,8 @@ pub(super) async fn health() -> Json<HealthAnswer> {
 }
 
 /// The node can serve reads and writes.
-pub(super) async fn ready(State(held): State<Held>) -> Result<Json<HealthAnswer>, AdminError> {
-    let node = held.node()?;
+pub(super) async fn ready(State(weak): State<WeakNode>) -> Result<Json<HealthAnswer>, AdminError> {
+    let node = weak.node()?;
     match node.check_ready().await {
         Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),
         Err(message) => {

@@ -14,10 +14,10 @@ use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
 
 use super::answers::{MembersAnswer, SnapshotAnswer, TokenAnswer, TransferAnswer, VersionAnswer};
 use super::error::{AdminError, AdminErrorCode};
-use super::held::Held;
 use super::queries::{
     BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, id_of, new_node, query, to, transfer_target,
 };
+use super::weak_node::WeakNode;
 use crate::backup::BackupError;
 use crate::host::replica::Replica;
 use crate::members::removal::Removal;
@@ -47,24 +47,24 @@ impl Replica {
 
 /// Adds a node with the given store, or changes the address of a member.
 pub(super) async fn add(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let id = id_of(id)?;
     let new = new_node(&uri)?;
-    change(&held, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), VoterCheck::Ask).await
+    change(&weak, MembershipChange::AddLearners(BTreeMap::from([(id, new)])), VoterCheck::Ask).await
 }
 
 /// Removes a node, a voter or not.
 pub(super) async fn remove(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let id = id_of(id)?;
     let RemoveQuery { force, despite_groups } = query(&uri, "?force=true, ?despite_groups=true, or both")?;
-    let node = held.node()?;
+    let node = weak.node()?;
     let removed = node.remove(Removal { id, force, despite_groups }).await;
     let log_index = removed.map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))?;
     Ok(Json(MembersAnswer { log_index }))
@@ -72,13 +72,13 @@ pub(super) async fn remove(
 
 /// Lets a node come back with a new store.
 pub(super) async fn replace(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<Replacement>, AdminError> {
     let id = id_of(id)?;
     let ReplaceQuery { address } = query(&uri, "?address=HOST:PORT")?;
-    let node = held.node()?;
+    let node = weak.node()?;
     let replaced = node.replace_member(id, address.as_deref()).await;
     replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
 }
@@ -86,7 +86,7 @@ pub(super) async fn replace(
 /// Drops this node's replica of a group.
 #[cfg(feature = "sled")]
 pub(super) async fn discard(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     group: Id,
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
@@ -96,7 +96,7 @@ pub(super) async fn discard(
         return Err(AdminError::new(AdminErrorCode::BadQuery, message));
     };
     let ForceQuery { force } = query(&uri, "?force=true")?;
-    let (code, error) = match held.node()?.discard(Discard { group, force }).await {
+    let (code, error) = match weak.node()?.discard(Discard { group, force }).await {
         Ok(place) => return Ok(Json(serde_json::json!({ "kept_in": place.to_string_lossy() }))),
         Err(error @ GroupError::Stopped) => (AdminErrorCode::Stopped, error),
         Err(error @ GroupError::Failed { .. }) => (AdminErrorCode::OutcomeUnknown, error),
@@ -106,36 +106,39 @@ pub(super) async fn discard(
 }
 
 #[cfg(not(feature = "sled"))]
-pub(super) async fn discard(_: State<Held>) -> AdminError {
+pub(super) async fn discard(_: State<WeakNode>) -> AdminError {
     AdminError::new(AdminErrorCode::ChangeRefused, crate::host::DISCARDS_ITSELF)
 }
 
 /// Makes a voter of a learner that has caught up.
 pub(super) async fn promote(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     id: Id,
     uri: Uri,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let id = id_of(id)?;
     let ForceQuery { force } = query(&uri, "?force=true")?;
-    change(&held, MembershipChange::AddVoters(BTreeSet::from([id])), VoterCheck::skipped_if(force)).await
+    change(&weak, MembershipChange::AddVoters(BTreeSet::from([id])), VoterCheck::skipped_if(force)).await
 }
 
 async fn change(
-    held: &Held,
+    weak: &WeakNode,
     change: MembershipChange<u64, BasicNode>,
     check: VoterCheck,
 ) -> Result<Json<MembersAnswer>, AdminError> {
-    let node = held.node()?;
+    let node = weak.node()?;
     match node.change_unless_needed(change, check).await {
         Ok(log_index) => Ok(Json(MembersAnswer { log_index })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
     }
 }
 
-pub(super) async fn transfer(State(held): State<Held>, uri: Uri) -> Result<Json<TransferAnswer>, AdminError> {
+pub(super) async fn transfer(
+    State(weak): State<WeakNode>,
+    uri: Uri,
+) -> Result<Json<TransferAnswer>, AdminError> {
     let to = transfer_target(&uri)?;
-    let node = held.node()?;
+    let node = weak.node()?;
     match node.order(Order::Transfer(to)).await {
         Ok(from) => Ok(Json(TransferAnswer { from })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::TransferFailed)),
@@ -143,11 +146,11 @@ pub(super) async fn transfer(State(held): State<Held>, uri: Uri) -> Result<Json<
 }
 
 pub(super) async fn raise_version(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     uri: Uri,
 ) -> Result<Json<VersionAnswer>, AdminError> {
     let to = to(&uri, "VERSION")?.map(ClusterVersion);
-    let node = held.node()?;
+    let node = weak.node()?;
     match node.order::<ClusterVersion>(Order::RaiseVersion(to)).await {
         Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
@@ -155,7 +158,7 @@ pub(super) async fn raise_version(
 }
 
 pub(super) async fn require_token(
-    State(held): State<Held>,
+    State(weak): State<WeakNode>,
     method: Method,
     uri: Uri,
 ) -> Result<Json<TokenAnswer>, AdminError> {
@@ -165,7 +168,7 @@ pub(super) async fn require_token(
             "there is no query: DELETE takes it back".to_owned(),
         ));
     }
-    let (node, required) = (held.node()?, method == Method::POST);
+    let (node, required) = (weak.node()?, method == Method::POST);
     match node.set_token_required(required).await {
         Ok(()) => Ok(Json(TokenAnswer { required })),
         Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
@@ -173,9 +176,9 @@ pub(super) async fn require_token(
 }
 
 /// The state of the application, from the node that is asked.
-pub(super) async fn backup(State(held): State<Held>, uri: Uri) -> Result<Response, AdminError> {
+pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Response, AdminError> {
     let BackupQuery { stale } = query(&uri, "?stale=true")?;
-    let node = held.node()?;
+    let node = weak.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
     match node.backup(consistency).await {
         Ok(pieces) => {
@@ -208,8 +211,8 @@ pub(super) async fn backup(State(held): State<Held>, uri: Uri) -> Result<Respons
 }
 
 /// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.
-pub(super) async fn snapshot(State(held): State<Held>) -> Result<Json<SnapshotAnswer>, AdminError> {
-    let node = held.node()?;
+pub(super) async fn snapshot(State(weak): State<WeakNode>) -> Result<Json<SnapshotAnswer>, AdminError> {
+    let node = weak.node()?;
     let ordered = node.raft.trigger_snapshot().await;
     let ordered = ordered.map_err(|fatal| AdminError::new(AdminErrorCode::Stopped, fatal.to_string()))?;
     let metrics = node.raft.metrics();

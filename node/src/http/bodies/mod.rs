@@ -21,7 +21,7 @@ use openraft_client::api::Code;
 use openraft_core::Config;
 use openraft_engine::{HumanTime, Timestamp};
 
-use self::room::{Reserve, Room, Upload};
+use self::room::{BodyMemory, Reserve, Upload};
 
 /// In bytes a second.
 const LEAST_RATE: u64 = 8 << 10;
@@ -117,7 +117,7 @@ pub(crate) async fn read<B>(
     mut body: B,
     limit: u64,
     env: &Env,
-    room: &Room,
+    room: &BodyMemory,
     reserve: Reserve<'_>,
 ) -> Result<Bytes, BodyError>
 where

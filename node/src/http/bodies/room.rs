@@ -15,7 +15,7 @@ const MAKES_ROOM_BEHIND: Duration = Duration::from_secs(1);
 pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> + Sync);
 
 /// The memory for all bodies of a node.
-pub(crate) struct Room {
+pub(crate) struct BodyMemory {
     /// How many bytes they may hold together. A body that is alone may be larger; the excess is not taken from the budget.
     share: u64,
     holders: Mutex<Holders>,
@@ -51,7 +51,7 @@ impl Holders {
     }
 }
 
-impl Room {
+impl BodyMemory {
     pub(crate) fn new(share: u64) -> Self {
         Self { share, holders: Mutex::default() }
     }
@@ -59,14 +59,14 @@ impl Room {
 
 /// What one body holds. It is given back when this is dropped.
 pub(super) struct Upload<'a> {
-    room: &'a Room,
+    room: &'a BodyMemory,
     reserve: Reserve<'a>,
     /// Its number among the holders, and the other end of [`Holder::stays`].
     held: Option<(u64, oneshot::Receiver<()>)>,
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(room: &'a Room, reserve: Reserve<'a>) -> Self {
+    pub(super) fn new(room: &'a BodyMemory, reserve: Reserve<'a>) -> Self {
         Self { room, reserve, held: None }
     }
 

@@ -24,7 +24,7 @@ const NEVER: Duration = Duration::from_secs(1_000_000);
 #[derive(Clone)]
 struct Memory {
     env: Env,
-    room: Arc<Room>,
+    room: Arc<BodyMemory>,
     reserved: Arc<AtomicU64>,
 }
 
@@ -38,7 +38,7 @@ impl Drop for Reserved {
 
 impl Memory {
     fn new() -> Self {
-        Self { env: Env::tokio(), room: Arc::new(Room::new(SHARE)), reserved: Arc::default() }
+        Self { env: Env::tokio(), room: Arc::new(BodyMemory::new(SHARE)), reserved: Arc::default() }
     }
 
     async fn read(&self, body: impl Body<Data = Bytes, Error: Display> + Unpin) -> Result<u64, BodyError> {

@@ -7,7 +7,7 @@ use openraft_engine::{LogId, LogIdOptionExt};
 use serde::Serialize;
 
 use super::Survivor;
-use super::plan::{Plan, entries};
+use super::plan::{RecoveryPlan, entries};
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault};
 
@@ -85,7 +85,7 @@ impl Comparison {
         let mut choices = Vec::new();
         for (at, own) in found.iter().enumerate() {
             let others = [&found[..at], &found[at + 1..]].concat();
-            let plan = Plan::of(own, &others);
+            let plan = RecoveryPlan::of(own, &others);
             let mut choice = Choice::of(own, &plan);
             for GroupComparison { group, holds_most } in &mut groups {
                 let (kept, before) = (plan.last_kept(*group), choice.losses.len());
@@ -103,13 +103,13 @@ impl Comparison {
     }
 
     fn apart(found: &[&Examination], reason: String) -> Self {
-        let choices = found.iter().map(|own| Choice::of(own, &Plan::of(own, &[]))).collect();
+        let choices = found.iter().map(|own| Choice::of(own, &RecoveryPlan::of(own, &[]))).collect();
         Self { choices, groups: Vec::new(), incomparable: Some(reason), best: None }
     }
 }
 
 impl Choice {
-    fn of(own: &Examination, plan: &Plan) -> Self {
+    fn of(own: &Examination, plan: &RecoveryPlan) -> Self {
         let is_voter =
             |group: &GroupExamination| group.members.iter().any(|member| member.id == own.id && member.voter);
         let learners =

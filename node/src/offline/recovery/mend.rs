@@ -5,31 +5,35 @@ use std::ops::Range;
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
 use openraft_engine::SavedVote;
 
-use super::plan::{Fate, Kept, Plan, SnapshotStep};
+use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::app::pipe::CHUNK_BYTES;
 use crate::offline::any_types::Store;
 use crate::offline::examination::reading::{examine, has_ended};
 use crate::parts::GROUP;
 
 /// Leaves each group of `store` with a state that has no gap, or removes it.
-pub(super) async fn carry_out(plan: &Plan, store: &Store, sources: &[Store]) -> Result<(), StorageError> {
+pub(super) async fn carry_out(
+    plan: &RecoveryPlan,
+    store: &Store,
+    sources: &[Store],
+) -> Result<(), StorageError> {
     if plan.sets_back() && !store.is_recovering() {
         // If the recovery ends early, the node must not count in its old cluster with fewer entries than it has acknowledged.
         let log = store.log(GROUP);
         let vote = log.log_state().await?.vote.vote;
         flushed(|io| log.save_vote(SavedVote::set_back(vote), io)).await?;
     }
-    for (group, fate) in &plan.groups {
-        match fate {
-            Fate::Kept(kept) => mend(store, *group, kept, sources).await?,
-            Fate::Empty | Fate::GivenUp(_) => remove(store, *group).await?,
+    for (group, group_plan) in &plan.groups {
+        match group_plan {
+            GroupPlan::Kept(kept) => mend(store, *group, kept, sources).await?,
+            GroupPlan::Empty | GroupPlan::GivenUp(_) => remove(store, *group).await?,
         }
     }
     forget_removed(store).await
 }
 
-async fn mend(store: &Store, group: u64, kept: &Kept, sources: &[Store]) -> Result<(), StorageError> {
-    let Kept { replaced_from, snapshot, purge, fills, last, cut } = kept;
+async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) -> Result<(), StorageError> {
+    let KeptState { replaced_from, snapshot, purge, fills, last, cut } = kept;
     if *snapshot == SnapshotStep::Keep && purge.is_none() && fills.is_empty() && cut.is_empty() {
         return Ok(());
     }

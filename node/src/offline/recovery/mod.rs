@@ -19,7 +19,7 @@ use openraft_engine::{BasicNode, LogId};
 use openraft_network_http::Dialer;
 use openraft_storage_sled::{OpenError, SledStore};
 
-use self::plan::Plan;
+use self::plan::RecoveryPlan;
 use super::any_types::Store;
 use super::examination::{Examination, open};
 use crate::builder::check;
@@ -254,7 +254,7 @@ impl Survivor {
         }
         // The recovery rewrites the records, and could not be finished without them.
         GroupStore::records(&*self.store)?;
-        let plan = Plan::of(&self.examination, &examined);
+        let plan = RecoveryPlan::of(&self.examination, &examined);
         if let Some(obstacle) = plan.obstacle() {
             let reason = format!(
                 "{obstacle}. Nothing was changed. Fill it from the directory of another node, recover that one instead, or \
@@ -299,7 +299,7 @@ pub struct Recovery {
     pub changes: Vec<String>,
     /// Where a copy of the whole directory is kept before anything is changed, if it is damaged or a group is given up.
     pub copy: Option<PathBuf>,
-    plan: Plan,
+    plan: RecoveryPlan,
     survivor: Survivor,
     sources: Vec<Survivor>,
 }

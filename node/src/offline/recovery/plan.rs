@@ -17,17 +17,17 @@ use crate::parts::GROUP;
 
 type Id = LogId<u64>;
 
-/// The fate of each group. A *source* is an index into the other directories that were given.
-pub(super) struct Plan {
-    pub(super) groups: BTreeMap<u64, Fate>,
+/// What becomes of each group. A *source* is an index into the other directories that were given.
+pub(super) struct RecoveryPlan {
+    pub(super) groups: BTreeMap<u64, GroupPlan>,
     sources: Vec<PathBuf>,
     /// Whether the directory had lost something before: the end of its log, a vote, or records.
     is_incomplete: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    Kept(Kept),
+pub(super) enum GroupPlan {
+    Kept(KeptState),
     /// The replica has received nothing. It would wait for the old members for ever, so it is removed.
     Empty,
     /// The replica is removed with what it holds, for this reason.
@@ -36,7 +36,7 @@ pub(super) enum Fate {
 
 /// How a group gets a state without a gap.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct KeptState {
     /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not count.
     pub(super) replaced_from: Option<u64>,
     pub(super) snapshot: SnapshotStep,
@@ -58,20 +58,20 @@ pub(super) enum SnapshotStep {
     TakeFrom(usize),
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
     pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
-        let fate = |group: &GroupExamination| {
+        let group_plan = |group: &GroupExamination| {
             let same = sources.iter().enumerate().filter_map(|(source, other)| {
                 let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
                 own.is_of_same_cluster(other).then_some((source, found))
             });
-            (group.group, Fate::of(group, &same.collect::<Vec<_>>()))
+            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>()))
         };
         let has_lost =
             |group: &GroupExamination| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack));
         Self {
-            groups: own.groups.iter().map(fate).collect(),
+            groups: own.groups.iter().map(group_plan).collect(),
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
             is_incomplete: own.groups.iter().any(has_lost),
         }
@@ -80,9 +80,9 @@ impl Plan {
     /// Why no node could start on the directory, whatever is cut off.
     pub(super) fn obstacle(&self) -> Option<String> {
         let reason = match self.groups.get(&GROUP) {
-            Some(Fate::Kept(_)) => return None,
-            Some(Fate::GivenUp(reason)) => reason,
-            Some(Fate::Empty) | None => "its log is empty",
+            Some(GroupPlan::Kept(_)) => return None,
+            Some(GroupPlan::GivenUp(reason)) => reason,
+            Some(GroupPlan::Empty) | None => "its log is empty",
         };
         Some(format!("nothing of the group 0 can be used, because {reason}"))
     }
@@ -90,32 +90,32 @@ impl Plan {
     /// The last entry of `group` that the new cluster will have.
     pub(super) fn last_kept(&self, group: u64) -> Option<Id> {
         match self.groups.get(&group)? {
-            Fate::Kept(kept) => Some(kept.last),
-            Fate::Empty | Fate::GivenUp(_) => None,
+            GroupPlan::Kept(kept) => Some(kept.last),
+            GroupPlan::Empty | GroupPlan::GivenUp(_) => None,
         }
     }
 
     /// Whether the new cluster lacks something that the directory had.
     pub(super) fn gives_up(&self) -> bool {
-        self.groups.values().any(|fate| match fate {
-            Fate::Kept(kept) => !kept.cut.is_empty(),
-            Fate::Empty => false,
-            Fate::GivenUp(_) => true,
+        self.groups.values().any(|group_plan| match group_plan {
+            GroupPlan::Kept(kept) => !kept.cut.is_empty(),
+            GroupPlan::Empty => false,
+            GroupPlan::GivenUp(_) => true,
         })
     }
 
     /// Whether the directory has less than it had, for ever or at some step of the plan. If a snapshot has replaced a log, only
     /// that snapshot has its last entries, and they are missing from its removal until the copy of another one is complete.
     pub(super) fn sets_back(&self) -> bool {
-        let removes_only_copy = |fate: &Fate| matches!(fate, Fate::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
+        let removes_only_copy = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
         self.gives_up() || self.groups.values().any(removes_only_copy)
     }
 
     /// The directories from which something is taken.
     pub(super) fn used_sources(&self) -> Vec<PathBuf> {
         let is_used = |source| {
-            self.groups.values().any(|fate| {
-                matches!(fate, Fate::Kept(kept) if kept.snapshot == SnapshotStep::TakeFrom(source)
+            self.groups.values().any(|group_plan| {
+                matches!(group_plan, GroupPlan::Kept(kept) if kept.snapshot == SnapshotStep::TakeFrom(source)
                     || kept.fills.iter().any(|(_, from)| *from == source))
             })
         };
@@ -134,20 +134,24 @@ impl Plan {
                     .to_owned(),
             );
         }
-        for (group, fate) in &self.groups {
-            let steps = match fate {
-                Fate::Kept(kept) => self.describe_steps(*group, kept),
-                Fate::Empty => {
+        for (group, group_plan) in &self.groups {
+            let steps = match group_plan {
+                GroupPlan::Kept(kept) => self.describe_steps(*group, kept),
+                GroupPlan::Empty => {
                     vec!["it is left out, because this node has received nothing of it".to_owned()]
                 }
-                Fate::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
+                GroupPlan::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
             };
             said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
         }
         said
     }
 
-    fn describe_steps(&self, group: u64, Kept { snapshot, purge, fills, cut, .. }: &Kept) -> Vec<String> {
+    fn describe_steps(
+        &self,
+        group: u64,
+        KeptState { snapshot, purge, fills, cut, .. }: &KeptState,
+    ) -> Vec<String> {
         let mut said = Vec::new();
         match snapshot {
             SnapshotStep::Keep => {}
@@ -190,7 +194,7 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
     }
 }
 
-impl Fate {
+impl GroupPlan {
     fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)]) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
@@ -212,7 +216,8 @@ impl Fate {
                 other.sound_snapshot().filter(|covered| Some(*covered) >= own.purged && own.holds(*covered));
             beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
         }
-        let ways = beginnings.iter().filter_map(|(step, covered)| Kept::after(own, sources, *step, *covered));
+        let ways =
+            beginnings.iter().filter_map(|(step, covered)| KeptState::after(own, sources, *step, *covered));
         // By index: a log that the snapshot has replaced may have entries of a later leader.
         match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
             Some(kept) => Self::Kept(kept),
@@ -222,7 +227,7 @@ impl Fate {
     }
 }
 
-impl Kept {
+impl KeptState {
     /// The longest state that begins with a snapshot up to `covered`; `None` if it has no entry.
     fn after(
         own: &GroupExamination,

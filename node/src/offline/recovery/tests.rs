@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use openraft_engine::LogId;
 
 use super::comparison::Comparison;
-use super::plan::{Fate, Kept, Plan, SnapshotStep};
+use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::{Examination, GroupExamination, LogFault, MemberStatus};
 
 fn id(term: u64, index: u64) -> LogId<u64> {
@@ -68,13 +68,13 @@ fn dir(name: &str, groups: impl Into<Vec<GroupExamination>>) -> Examination {
     }
 }
 
-fn fate(own: GroupExamination, source: Option<GroupExamination>) -> Fate {
-    Plan::of(&dir("a", [own]), &[&dir("b", Vec::from_iter(source))]).groups.remove(&0).unwrap()
+fn group_plan(own: GroupExamination, source: Option<GroupExamination>) -> GroupPlan {
+    RecoveryPlan::of(&dir("a", [own]), &[&dir("b", Vec::from_iter(source))]).groups.remove(&0).unwrap()
 }
 
 /// A state up to `last` from a log up to 20, with nothing else done.
-fn upto(last: u64) -> Kept {
-    Kept {
+fn upto(last: u64) -> KeptState {
+    KeptState {
         replaced_from: None,
         snapshot: SnapshotStep::Keep,
         purge: None,
@@ -91,16 +91,20 @@ fn compare(a: impl Into<Vec<GroupExamination>>, b: impl Into<Vec<GroupExaminatio
 #[test]
 fn a_log_is_cut_at_the_first_damaged_entry_that_nobody_has() {
     let own = || log(0, 20).damaged(5..8).damaged(12..13);
-    assert_eq!(fate(log(0, 20), None), Fate::Kept(upto(20)));
-    assert_eq!(fate(own(), None), Fate::Kept(upto(4)));
-    assert_eq!(fate(own(), Some(log(0, 10))), Fate::Kept(Kept { fills: vec![(5..8, 0)], ..upto(11) }));
-    let partly = Kept { fills: vec![(5..6, 0)], ..upto(5) };
-    assert_eq!(fate(own(), Some(log(0, 20).damaged(6..7))), Fate::Kept(partly));
+    assert_eq!(group_plan(log(0, 20), None), GroupPlan::Kept(upto(20)));
+    assert_eq!(group_plan(own(), None), GroupPlan::Kept(upto(4)));
+    assert_eq!(
+        group_plan(own(), Some(log(0, 10))),
+        GroupPlan::Kept(KeptState { fills: vec![(5..8, 0)], ..upto(11) })
+    );
+    let partly = KeptState { fills: vec![(5..6, 0)], ..upto(5) };
+    assert_eq!(group_plan(own(), Some(log(0, 20).damaged(6..7))), GroupPlan::Kept(partly));
 }
 
 #[test]
 fn a_cut_in_the_group_0_says_that_settings_of_the_cluster_may_be_lost() {
-    let changes = Plan::of(&dir("a", [log(0, 20).damaged(5..6), log(7, 20).damaged(5..6)]), &[]).describe();
+    let changes =
+        RecoveryPlan::of(&dir("a", [log(0, 20).damaged(5..6), log(7, 20).damaged(5..6)]), &[]).describe();
     let names_settings: Vec<_> = changes.iter().map(|change| change.contains("require-token")).collect();
     assert_eq!(names_settings, [true, false], "{changes:?}");
 }
@@ -108,43 +112,46 @@ fn a_cut_in_the_group_0_says_that_settings_of_the_cluster_may_be_lost() {
 #[test]
 fn damage_is_not_filled_from_another_term_group_or_cluster() {
     let own = || log(0, 20).damaged(5..6);
-    assert_eq!(fate(own(), Some(log(0, 20).next_term(5))), Fate::Kept(upto(4)));
-    assert_eq!(fate(own(), Some(log(0, 20).named("twin"))), Fate::Kept(upto(4)));
+    assert_eq!(group_plan(own(), Some(log(0, 20).next_term(5))), GroupPlan::Kept(upto(4)));
+    assert_eq!(group_plan(own(), Some(log(0, 20).named("twin"))), GroupPlan::Kept(upto(4)));
     let foreign = Examination { cluster_id: Some("two".to_owned()), ..dir("b", [log(0, 20)]) };
-    assert_eq!(Plan::of(&dir("a", [own()]), &[&foreign]).groups[&0], Fate::Kept(upto(4)));
+    assert_eq!(RecoveryPlan::of(&dir("a", [own()]), &[&foreign]).groups[&0], GroupPlan::Kept(upto(4)));
 }
 
 #[test]
 fn a_snapshot_replaces_the_damaged_entries_that_it_covers() {
     let purge = Some(id(1, 10));
     assert_eq!(
-        fate(log(0, 20).damaged(5..6).with_snapshot(10), None),
-        Fate::Kept(Kept { purge, ..upto(20) })
+        group_plan(log(0, 20).damaged(5..6).with_snapshot(10), None),
+        GroupPlan::Kept(KeptState { purge, ..upto(20) })
     );
-    let taken = Kept { purge, snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
+    let taken = KeptState { purge, snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
     assert_eq!(
-        fate(log(0, 20).damaged(5..6), Some(log(0, 12).with_snapshot(10).purged(10))),
-        Fate::Kept(taken)
+        group_plan(log(0, 20).damaged(5..6), Some(log(0, 12).with_snapshot(10).purged(10))),
+        GroupPlan::Kept(taken)
     );
 }
 
 #[test]
 fn a_damaged_snapshot_gives_way_to_the_whole_log_or_to_a_snapshot_that_the_log_continues() {
     let own = || log(0, 20).with_damaged_snapshot(10);
-    assert_eq!(fate(own(), None), Fate::Kept(Kept { snapshot: SnapshotStep::Remove, ..upto(20) }));
-    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
-    assert_eq!(fate(own().purged(8), Some(log(0, 20).with_snapshot(8))), Fate::Kept(taken));
+    assert_eq!(
+        group_plan(own(), None),
+        GroupPlan::Kept(KeptState { snapshot: SnapshotStep::Remove, ..upto(20) })
+    );
+    let taken = KeptState { snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
+    assert_eq!(group_plan(own().purged(8), Some(log(0, 20).with_snapshot(8))), GroupPlan::Kept(taken));
     for source in [None, Some(log(0, 20).with_snapshot(7)), Some(own())] {
-        assert!(matches!(fate(own().purged(8), source), Fate::GivenUp(_)));
+        assert!(matches!(group_plan(own().purged(8), source), GroupPlan::GivenUp(_)));
     }
 }
 
 #[test]
 fn a_missing_snapshot_is_an_obstacle_unless_the_state_machine_keeps_its_own() {
     let mut own = log(0, 20).purged(8);
-    assert!(Plan::of(&dir("a", [own.clone()]), &[]).obstacle().is_some());
+    assert!(RecoveryPlan::of(&dir("a", [own.clone()]), &[]).obstacle().is_some());
     own.assume_own_snapshot();
-    assert_eq!(fate(own, None), Fate::Kept(upto(20)));
+    assert_eq!(group_plan(own, None), GroupPlan::Kept(upto(20)));
 }
 
 #[test]
@@ -233,7 +240,10 @@ fn groups_in_which_the_node_was_still_catching_up_are_named() {
 #[test]
 fn a_log_that_a_snapshot_has_replaced_counts_for_nothing_although_its_term_is_later() {
     let replaced = || log(0, 20).next_term(10).with_snapshot(15);
-    assert_eq!(fate(replaced(), None), Fate::Kept(Kept { replaced_from: Some(10), cut: 16..16, ..upto(15) }));
+    assert_eq!(
+        group_plan(replaced(), None),
+        GroupPlan::Kept(KeptState { replaced_from: Some(10), cut: 16..16, ..upto(15) })
+    );
     assert_eq!(compare([replaced()], [log(0, 17)]).best, Some(1));
 }
 
@@ -242,23 +252,23 @@ fn a_replaced_log_does_not_stand_in_for_its_damaged_snapshot_without_a_loss() {
     let replaced = || log(0, 20).next_term(10).with_damaged_snapshot(15);
     let cut = |last| {
         let (replaced_from, snapshot) = (Some(last + 1), SnapshotStep::Remove);
-        Fate::Kept(Kept { replaced_from, snapshot, cut: last + 1..16, ..upto(last) })
+        GroupPlan::Kept(KeptState { replaced_from, snapshot, cut: last + 1..16, ..upto(last) })
     };
-    assert_eq!(fate(replaced(), None), cut(9), "the entries of term 2 were never committed");
+    assert_eq!(group_plan(replaced(), None), cut(9), "the entries of term 2 were never committed");
     let of_another_leader =
         GroupExamination { snapshot: Some(id(3, 15)), committed: Some(id(1, 4)), ..replaced() };
-    assert_eq!(fate(of_another_leader, None), cut(4));
+    assert_eq!(group_plan(of_another_leader, None), cut(4));
     let taken =
-        Kept { replaced_from: Some(10), snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
-    assert_eq!(fate(replaced(), Some(log(0, 15).with_snapshot(15))), Fate::Kept(taken));
+        KeptState { replaced_from: Some(10), snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
+    assert_eq!(group_plan(replaced(), Some(log(0, 15).with_snapshot(15))), GroupPlan::Kept(taken));
 }
 
 #[test]
 fn damage_is_not_filled_from_a_replaced_log_although_its_snapshot_ends_with_that_entry() {
     let (own, replaced) = (|| log(0, 20).damaged(15..16), || log(0, 20).next_term(10));
-    assert_eq!(fate(own(), Some(replaced().with_damaged_snapshot(15))), Fate::Kept(upto(14)));
-    let taken = Kept { snapshot: SnapshotStep::TakeFrom(0), purge: Some(id(1, 15)), ..upto(20) };
-    assert_eq!(fate(own(), Some(replaced().with_snapshot(15))), Fate::Kept(taken));
+    assert_eq!(group_plan(own(), Some(replaced().with_damaged_snapshot(15))), GroupPlan::Kept(upto(14)));
+    let taken = KeptState { snapshot: SnapshotStep::TakeFrom(0), purge: Some(id(1, 15)), ..upto(20) };
+    assert_eq!(group_plan(own(), Some(replaced().with_snapshot(15))), GroupPlan::Kept(taken));
 }
 
 #[test]
@@ -271,7 +281,7 @@ fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_remo
         (log(0, 20).with_damaged_snapshot(15).purged(15), false, false),
         (log(0, 30).damaged(25..26), true, true),
     ] {
-        let plan = Plan::of(&dir("a", [own.clone()]), &[&source]);
+        let plan = RecoveryPlan::of(&dir("a", [own.clone()]), &[&source]);
         assert_eq!((plan.gives_up(), plan.sets_back()), (gives_up, sets_back), "{own:?}");
     }
 }
@@ -284,7 +294,7 @@ fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     };
     let own = || [log(0, 3), on("first", log(7, 20).damaged(5..6))];
     let filled = |store| {
-        let plan = Plan::of(&dir("a", own()), &[&dir("b", [log(0, 3), on(store, log(7, 10))])]);
+        let plan = RecoveryPlan::of(&dir("a", own()), &[&dir("b", [log(0, 3), on(store, log(7, 10))])]);
         plan.last_kept(7)
     };
     assert_eq!((filled("first"), filled("twin")), (Some(id(1, 20)), Some(id(1, 4))));

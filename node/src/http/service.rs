@@ -1,5 +1,5 @@
 //! Serves the requests on a node's port that are not Raft messages. It handles the orders and questions of other nodes.
-//! Every other request goes to the routes for clients, or to `bare` in a build without them.
+//! Every other request goes to the routes for clients, or to `status_only` in a build without them.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -31,13 +31,13 @@ const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH]
 /// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests to `rest`.
 /// It does not keep the node alive.
 #[derive(Clone)]
-pub(crate) struct Served {
+pub(crate) struct NodeService {
     node: Weak<Replica>,
     gate: Arc<Gate>,
     rest: Rest,
 }
 
-impl Served {
+impl NodeService {
     pub(crate) fn new(node: &Arc<Replica>, rest: Rest) -> Self {
         Self { node: Arc::downgrade(node), gate: node.host.gate.clone(), rest }
     }
@@ -56,7 +56,7 @@ impl Served {
 #[cfg(feature = "routes")]
 pub(crate) type Rest = axum::Router;
 #[cfg(not(feature = "routes"))]
-pub(crate) type Rest = super::bare::Bare;
+pub(crate) type Rest = super::status_only::StatusOnly;
 
 type RestResponse = <Rest as Service<Request<Incoming>>>::Response;
 type RestFuture = <Rest as Service<Request<Incoming>>>::Future;
@@ -77,7 +77,7 @@ pub(crate) fn here(answer: BoxFuture<'static, Response<Full<Bytes>>>) -> ServedF
     future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
 }
 
-impl Service<Request<Incoming>> for Served {
+impl Service<Request<Incoming>> for NodeService {
     type Response = ServedResponse;
     type Error = Infallible;
     type Future = ServedFuture;

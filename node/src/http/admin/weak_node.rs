@@ -7,9 +7,9 @@ use crate::host::replica::Replica;
 
 /// A weak reference to the node, so that its routes do not keep it alive.
 #[derive(Clone)]
-pub(crate) struct Held(Weak<Replica>);
+pub(crate) struct WeakNode(Weak<Replica>);
 
-impl Held {
+impl WeakNode {
     pub(crate) fn of(node: &Arc<Replica>) -> Self {
         Self(Arc::downgrade(node))
     }

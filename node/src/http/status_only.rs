@@ -18,15 +18,15 @@ use crate::host::replica::Replica;
 /// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
 /// address.
 #[derive(Clone)]
-pub(crate) struct Bare(Weak<Replica>);
+pub(crate) struct StatusOnly(Weak<Replica>);
 
-impl Bare {
+impl StatusOnly {
     pub(crate) fn new(node: &Arc<Replica>) -> Self {
         Self(Arc::downgrade(node))
     }
 }
 
-impl Service<Request<Incoming>> for Bare {
+impl Service<Request<Incoming>> for StatusOnly {
     type Response = Response<Full<Bytes>>;
     type Error = Infallible;
     type Future = future::Ready<Result<Self::Response, Infallible>>;

@@ -1,4 +1,4 @@
-//! `Ties`: the leaders and voters of all groups of a node, by node. They are read again only after a change, so idle groups cost
+//! `Peers`: the leaders and voters of all groups of a node, by node. They are read again only after a change, so idle groups cost
 //! no work.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 
 #[derive(Default)]
-pub(super) struct Ties {
-    /// At which they were read.
+pub(super) struct Peers {
+    /// The revision at which they were read.
     revision: Option<Revision>,
     /// The other nodes that lead a group of this node, or vote in one together with it.
     pub(super) addresses: BTreeMap<u64, String>,
@@ -26,7 +26,7 @@ pub(super) struct Led {
     pub(super) term: u64,
 }
 
-/// Changes when the ties may have changed.
+/// Changes when the peers may have changed.
 #[derive(PartialEq)]
 struct Revision {
     of_groups: Option<u64>,
@@ -41,7 +41,7 @@ fn takes_part(metrics: &Metrics) -> bool {
     metrics.fatal.is_none() && !metrics.removed
 }
 
-impl Ties {
+impl Peers {
     pub(super) fn update(&mut self, node: &Replica) {
         let own = node.raft.metrics();
         let revision = Some(Revision {
