@@ -20,6 +20,7 @@ mod group_troubles;
 mod groups;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
+mod names;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod new_clusters;
 #[cfg(feature = "sled")]
