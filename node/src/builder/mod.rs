@@ -149,7 +149,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     }
 
     /// Answers only clients and operators that send this token, for networks without certificates. All nodes need the same:
-    /// they send it to each other too, and demand it while the cluster [requires it](RaftNode::set_token_required). A cluster that
+    /// they send it to each other too, and demand it while the cluster [requires it](crate::RaftNode::set_token_required). A cluster that
     /// forms with a token does. The node reads the token's file again every ten seconds.
     pub fn token(mut self, token: Token) -> Self {
         self.settings.token = Some(token);
