@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::{Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use openraft_adapters::engine::LogIdOptionExt;
@@ -90,6 +90,8 @@ pub(super) async fn discard(
     group: Id,
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
+    use axum::extract::Path;
+
     use crate::{Discard, GroupError};
     let Ok(Path(group)) = group else {
         let message = "name the group by its number, as in groups/7/discard";
