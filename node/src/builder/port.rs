@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use tower_service::Service;
 
 use super::early::StartupAnswers;
-use crate::http::service::{NodeService, ServedFuture, ServedResponse, here};
+use crate::http::service::{NodeFuture, NodeResponse, NodeService, own_answer};
 
 /// One type for both times, so that the server is compiled once.
 #[derive(Clone)]
@@ -19,21 +19,21 @@ pub(super) enum Port {
 }
 
 impl Service<Request<Incoming>> for Port {
-    type Response = ServedResponse;
+    type Response = NodeResponse;
     type Error = Infallible;
-    type Future = ServedFuture;
+    type Future = NodeFuture;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         match self {
             Self::Starting(_) => Poll::Ready(Ok(())),
-            Self::Running(served) => served.poll_ready(cx),
+            Self::Running(service) => service.poll_ready(cx),
         }
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> ServedFuture {
+    fn call(&mut self, request: Request<Incoming>) -> NodeFuture {
         match self {
-            Self::Starting(early) => here(early.call(request)),
-            Self::Running(served) => served.call(request),
+            Self::Starting(early) => own_answer(early.call(request)),
+            Self::Running(service) => service.call(request),
         }
     }
 }

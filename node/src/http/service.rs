@@ -34,11 +34,11 @@ const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH]
 pub(crate) struct NodeService {
     node: Weak<Replica>,
     gate: Arc<Gate>,
-    rest: Rest,
+    rest: ClientRoutes,
 }
 
 impl NodeService {
-    pub(crate) fn new(node: &Arc<Replica>, rest: Rest) -> Self {
+    pub(crate) fn new(node: &Arc<Replica>, rest: ClientRoutes) -> Self {
         Self { node: Arc::downgrade(node), gate: node.host.gate.clone(), rest }
     }
 
@@ -54,33 +54,33 @@ impl NodeService {
 
 /// What serves the requests of clients.
 #[cfg(feature = "routes")]
-pub(crate) type Rest = axum::Router;
+pub(crate) type ClientRoutes = axum::Router;
 #[cfg(not(feature = "routes"))]
-pub(crate) type Rest = super::status_only::StatusOnly;
+pub(crate) type ClientRoutes = super::status_only::StatusOnly;
 
-type RestResponse = <Rest as Service<Request<Incoming>>>::Response;
-type RestFuture = <Rest as Service<Request<Incoming>>>::Future;
+type RoutesResponse = <ClientRoutes as Service<Request<Incoming>>>::Response;
+type RoutesFuture = <ClientRoutes as Service<Request<Incoming>>>::Future;
 
 #[cfg(feature = "routes")]
-type RestBody = axum::body::Body;
+type RoutesBody = axum::body::Body;
 #[cfg(not(feature = "routes"))]
-type RestBody = Full<Bytes>;
+type RoutesBody = Full<Bytes>;
 
-pub(crate) type ServedResponse = Response<Either<Full<Bytes>, RestBody>>;
-pub(crate) type ServedFuture = future::Either<
-    BoxFuture<'static, Result<ServedResponse, Infallible>>,
-    MapOk<InTime<AtAddress<RestFuture>>, fn(RestResponse) -> ServedResponse>,
+pub(crate) type NodeResponse = Response<Either<Full<Bytes>, RoutesBody>>;
+pub(crate) type NodeFuture = future::Either<
+    BoxFuture<'static, Result<NodeResponse, Infallible>>,
+    MapOk<InTime<AtAddress<RoutesFuture>>, fn(RoutesResponse) -> NodeResponse>,
 >;
 
 /// The future of a request that is answered without the routes for clients.
-pub(crate) fn here(answer: BoxFuture<'static, Response<Full<Bytes>>>) -> ServedFuture {
+pub(crate) fn own_answer(answer: BoxFuture<'static, Response<Full<Bytes>>>) -> NodeFuture {
     future::Either::Left(answer.map(|answer| Ok(answer.map(Either::Left))).boxed())
 }
 
 impl Service<Request<Incoming>> for NodeService {
-    type Response = ServedResponse;
+    type Response = NodeResponse;
     type Error = Infallible;
-    type Future = ServedFuture;
+    type Future = NodeFuture;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Service::<Request<Incoming>>::poll_ready(&mut self.rest, cx)
@@ -89,8 +89,8 @@ impl Service<Request<Incoming>> for NodeService {
     fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
         let caller = match self.gate.admit(&request) {
             Ok(Admitted::Caller(caller)) => caller,
-            Ok(Admitted::Probe(probe)) => return here(answer_probe(self.node.clone(), probe).boxed()),
-            Err(denied) => return here(self.refuse(denied, request)),
+            Ok(Admitted::Probe(probe)) => return own_answer(answer_probe(self.node.clone(), probe).boxed()),
+            Err(denied) => return own_answer(self.refuse(denied, request)),
         };
         request.extensions_mut().insert(caller.clone());
         // The other routes are behind checks of their own.
@@ -99,11 +99,11 @@ impl Service<Request<Incoming>> for NodeService {
             path => path.starts_with(APP_PATH).then_some(Role::Client),
         };
         if let Some(Err(denied)) = needed.map(|needed| self.gate.permit(&request, needed)) {
-            here(self.refuse(denied, request))
+            own_answer(self.refuse(denied, request))
         } else if request.uri().path() == ORDER_PATH {
-            here(take_order(self.node.clone(), self.gate.largest, caller, request).boxed())
+            own_answer(take_order(self.node.clone(), self.gate.largest, caller, request).boxed())
         } else if needed == Some(Role::Node) {
-            here(answer_member(self.node.clone(), request).boxed())
+            own_answer(answer_member(self.node.clone(), request).boxed())
         } else {
             let deadline = Deadline::of(request.headers(), &self.gate.env);
             let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));

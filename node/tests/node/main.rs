@@ -20,6 +20,8 @@ mod group_troubles;
 mod groups;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod handles;
+#[cfg(all(feature = "sled", feature = "routes"))]
+mod mistakes;
 mod names;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod new_clusters;
@@ -33,8 +35,6 @@ mod refused;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod replacing;
 mod shared;
-#[cfg(all(feature = "sled", feature = "routes"))]
-mod teach;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod uploads;
 #[cfg(all(feature = "sled", feature = "routes"))]

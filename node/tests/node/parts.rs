@@ -25,13 +25,13 @@ fn identity<C: RaftTypeConfig<NodeId = u64>>(node_id: u64) -> Arc<MemIdentity<C>
 
 /// The data that survives a restart of the node.
 #[derive(Clone)]
-struct Kept {
+struct Stores {
     identity: Arc<MemIdentity<NodeTypes<Words>>>,
     disk: MemDisk<NodeTypes<Words>>,
     snapshots: MemSnapshots<NodeTypes<Words>>,
 }
 
-impl Kept {
+impl Stores {
     fn new(id: u64) -> Self {
         Self { identity: identity(id), disk: MemDisk::new(), snapshots: MemSnapshots::new() }
     }
@@ -48,7 +48,7 @@ impl Kept {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_on_stores_of_the_authors_own_keeps_its_state_in_their_log_and_snapshots() {
     let cluster: Vec<_> = listeners(3).into_iter().map(|(id, address, _)| (id, address)).collect();
-    let kept: Vec<Kept> = (1..=3).map(Kept::new).collect();
+    let kept: Vec<Stores> = (1..=3).map(Stores::new).collect();
     let mut nodes = Vec::new();
     for kept in &kept {
         nodes.push(kept.start(&cluster).await);
@@ -79,9 +79,9 @@ async fn an_application_on_stores_of_the_authors_own_keeps_its_state_in_their_lo
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_writes_removes_another_and_says_who_it_is_with_any_choice_of_features() {
     let cluster: Vec<_> = listeners(2).into_iter().map(|(id, address, _)| (id, address)).collect();
-    let mut nodes = vec![Kept::new(1).start(&cluster).await, Kept::new(2).start(&cluster).await];
+    let mut nodes = vec![Stores::new(1).start(&cluster).await, Stores::new(2).start(&cluster).await];
     let (_, _, listener) = listeners(1).remove(0);
-    let joining = Kept::new(3).builder().join([nodes[1].address()]).listener(tokio_listener(listener));
+    let joining = Stores::new(3).builder().join([nodes[1].address()]).listener(tokio_listener(listener));
     nodes.push(joining.start().await.unwrap());
     for (i, node) in nodes.iter().enumerate() {
         node.ready().await.unwrap();
@@ -152,7 +152,7 @@ async fn nodes_whose_own_network_does_not_send_their_token_form_a_cluster_and_do
     std::fs::write(&file, "the-token-of-this-cluster").unwrap();
     let cluster: Vec<_> = listeners(2).into_iter().map(|(id, address, _)| (id, address)).collect();
     let mut nodes = Vec::new();
-    for kept in [1, 2].map(Kept::new) {
+    for kept in [1, 2].map(Stores::new) {
         let network = HttpNetwork::new(kept.identity.clone(), HttpOptions::default());
         let builder = kept.builder().network(Counting { network, formed: Arc::default() });
         let builder = builder.cluster(cluster.clone()).token(Token::open(file.path()).unwrap());
@@ -235,7 +235,7 @@ async fn a_full_state_machine_a_network_and_an_env_of_the_authors_own_make_a_nod
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_order_for_another_node_or_another_cluster_is_not_carried_out() {
-    let kept = Kept::new(1);
+    let kept = Stores::new(1);
     let cluster: Vec<_> = listeners(1).into_iter().map(|(id, address, _)| (id, address)).collect();
     let node = kept.start(&cluster).await;
     node.ready().await.unwrap();

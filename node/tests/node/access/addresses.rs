@@ -5,7 +5,7 @@ use openraft_node::axum::Router;
 use openraft_node::{Client, NodeStatus, Role};
 use openraft_test_support::ports::addresses;
 
-use super::{LONG, Shows, builder, text, tokens};
+use super::{Credentials, LONG, builder, text, tokens};
 use crate::shared::{Words, end};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,9 +20,9 @@ async fn at_its_address_for_clients_a_node_serves_without_naming_the_address_of_
     for (written, (_, address)) in for_clients.iter().enumerate() {
         let client = Client::<Words>::connect([address]).within(LONG);
         assert_eq!(client.write("word".to_owned()).await, Ok(written + 1));
-        let opened = Shows::default().ask(address, "POST /node/v1/app/session").await;
+        let opened = Credentials::default().ask(address, "POST /node/v1/app/session").await;
         assert!(!opened.headers.contains_key(LEADER_HEADER), "{opened:?}");
-        let status = Shows::default().ask(address, "GET /node/v1/status").await;
+        let status = Credentials::default().ask(address, "GET /node/v1/status").await;
         assert_eq!(serde_json::from_slice::<NodeStatus>(&status.body).unwrap().leader_address, None);
     }
     end(nodes).await;
@@ -52,7 +52,7 @@ async fn a_monitor_gets_the_probes_of_the_application_and_none_of_its_other_rout
     let builder = builder.probe_paths("/alive", "/able", "/about");
     let node = builder.routes(|_| Router::new().fallback(async || "its own")).start().await.unwrap();
     for (address, role) in [(node.address(), Role::Monitor), (list[1].1.as_str(), Role::Node)] {
-        let shows = Shows::default().token(role);
+        let shows = Credentials::default().token(role);
         for asked in ["GET /alive", "GET /able"] {
             assert_eq!(text(&shows.ask(address, asked).await), "its own", "{asked} as {role}");
         }

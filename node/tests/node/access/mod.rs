@@ -61,12 +61,12 @@ fn tokens(dir: &Path) -> Token {
 
 /// What a caller shows.
 #[derive(Clone, Default)]
-struct Shows {
+struct Credentials {
     tls: Option<Tls>,
     headers: Vec<(&'static str, String)>,
 }
 
-impl Shows {
+impl Credentials {
     fn certificate(ca: &Ca, names: &[&str]) -> Self {
         Self { tls: Some(certificate(ca, names)), ..Self::default() }
     }
@@ -129,7 +129,7 @@ async fn a_probe_without_credentials_learns_whether_the_node_runs_and_is_ready_a
         builder.probe_paths("/alive", "/able", "/about").start().await.unwrap()
     };
     let probe = async |path: &str| {
-        let answer = Shows::default().ask(address, &format!("GET {path}")).await;
+        let answer = Credentials::default().ask(address, &format!("GET {path}")).await;
         let encrypted = get_without_certificate(&ca, address, path).await;
         assert!(encrypted.starts_with(&format!("HTTP/1.1 {}", answer.status)), "{encrypted}");
         assert!(encrypted.contains(&text(&answer)) && encrypted.contains("connection: close"), "{encrypted}");
@@ -146,7 +146,7 @@ async fn a_probe_without_credentials_learns_whether_the_node_runs_and_is_ready_a
     for path in ["/about", "/node/v1/status", "/node/v1/health/../status", "/alive/"] {
         assert_eq!(probe(path).await.0, 403, "{path}");
     }
-    let known = Shows { tls: Some(tls.clone()), ..Shows::default() };
+    let known = Credentials { tls: Some(tls.clone()), ..Credentials::default() };
     let told = known.clone().token(Role::Monitor).ask(address, "GET /node/v1/ready").await;
     assert!(text(&told).contains("node 2"), "{told:?}");
     let mistaken = known.header("authorization", "Bearer the-secret-of-another-cluster");
@@ -169,7 +169,7 @@ async fn a_follower_passes_on_only_what_its_caller_may_do() {
     }
     nodes[0].ready().await.unwrap();
     let (client, operator) =
-        (Shows::certificate(&ca, &["client.shop"]), Shows::certificate(&ca, &["operator.shop"]));
+        (Credentials::certificate(&ca, &["client.shop"]), Credentials::certificate(&ca, &["operator.shop"]));
     // One of the two follows.
     for (written, (id, address)) in list.iter().enumerate() {
         let writer = Client::<Words>::connect([format!("https://{address}")]).within(LONG);
@@ -205,7 +205,8 @@ async fn a_page_on_the_applications_own_server_gives_orders_under_any_name() {
     let own = listener.local_addr().unwrap().to_string();
     tokio::spawn(openraft_node::axum::serve(listener, node.raft_node().admin_routes()).into_future());
 
-    let page = |site| Shows::default().header("origin", "http://desk.example").header("sec-fetch-site", site);
+    let page =
+        |site| Credentials::default().header("origin", "http://desk.example").header("sec-fetch-site", site);
     let answer = page("same-origin").ask(&own, "POST /snapshot").await;
     assert!(answer.status.is_success(), "{answer:?}");
     assert_eq!(page("cross-site").ask(&own, "POST /snapshot").await.status, 403);

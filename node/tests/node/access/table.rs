@@ -12,7 +12,7 @@ use openraft_node::{ClusterVersion, Node};
 use openraft_test_support::certificates::Ca;
 use openraft_test_support::ports::addresses;
 
-use super::{Builder, LONG, Shows, builder, certificate, host, text, tokens};
+use super::{Builder, Credentials, LONG, builder, certificate, host, text, tokens};
 use crate::shared::{Words, end};
 
 /// Each route with the lowest role that may use it; `None` if it needs no credentials.
@@ -102,7 +102,7 @@ fn is_refused(route: &str, answer: &Answer) -> bool {
 }
 
 /// Checks that a caller who `shows` this at `address` can use exactly the routes of `role`.
-async fn check(address: &str, shows: &Shows, role: Option<Role>, which: impl Fn(&str) -> bool) {
+async fn check(address: &str, shows: &Credentials, role: Option<Role>, which: impl Fn(&str) -> bool) {
     let step = |role: Option<Role>| role.map(|role| LADDER.iter().position(|step| *step == role).unwrap());
     // Without these, a request between nodes is refused for its version.
     let shows = shows.clone().header("x-raft-wire-version", &WIRE_VERSION.to_string());
@@ -123,7 +123,7 @@ async fn a_certificate_opens_the_routes_of_its_role() {
     let (dir, ca, list) = (tempfile::tempdir().unwrap(), Ca::new(), addresses(1));
     let tls = certificate(&ca, &[host(&list[0].1), "node-1.shop"]).roles();
     let node = start(dir.path(), &list, |builder| builder.tls(tls)).await;
-    check(node.address(), &Shows::default(), None, all).await;
+    check(node.address(), &Credentials::default(), None, all).await;
     for (names, role) in [
         (&["operator.another-cluster", "*.shop"][..], None),
         (&["prometheus.monitor.shop"], Some(Monitor)),
@@ -131,7 +131,7 @@ async fn a_certificate_opens_the_routes_of_its_role() {
         (&["monitor.shop", "alice.operator.shop", "client.shop"], Some(Operator)),
         (&["node-2.shop"], Some(Peer)),
     ] {
-        check(node.address(), &Shows::certificate(&ca, names), role, all).await;
+        check(node.address(), &Credentials::certificate(&ca, names), role, all).await;
     }
     end([node]).await;
 }
@@ -142,14 +142,14 @@ async fn a_token_opens_the_routes_of_its_role() {
     let node = start(dir.path(), &list, |builder| builder.token(tokens(dir.path()))).await;
     // A new cluster requires the token between nodes, from a moment after it has formed.
     let (nobody, route) = (
-        Shows::default().header(KNOWN_VERSION_HEADER, &ClusterVersion::NEWEST.0.to_string()),
+        Credentials::default().header(KNOWN_VERSION_HEADER, &ClusterVersion::NEWEST.0.to_string()),
         "POST /raft/control",
     );
     let required = async { while !is_refused(route, &nobody.ask(node.address(), route).await) {} };
     tokio::time::timeout(LONG, required).await.unwrap();
-    check(node.address(), &Shows::default(), None, all).await;
+    check(node.address(), &Credentials::default(), None, all).await;
     for role in LADDER {
-        check(node.address(), &Shows::default().token(role), Some(role), all).await;
+        check(node.address(), &Credentials::default().token(role), Some(role), all).await;
     }
     end([node]).await;
 }
@@ -159,8 +159,8 @@ async fn of_certificate_and_token_the_lower_role_counts() {
     let (dir, ca, list) = (tempfile::tempdir().unwrap(), Ca::new(), addresses(1));
     let tls = certificate(&ca, &[host(&list[0].1), "node-1.shop"]).roles();
     let node = start(dir.path(), &list, |builder| builder.tls(tls).token(tokens(dir.path()))).await;
-    let shows = |name| Shows::certificate(&ca, &[name]);
-    check(node.address(), &Shows::default().token(Peer), None, all).await;
+    let shows = |name| Credentials::certificate(&ca, &[name]);
+    check(node.address(), &Credentials::default().token(Peer), None, all).await;
     check(node.address(), &shows("operator.shop"), None, all).await;
     check(node.address(), &shows("operator.shop").token(Monitor), Some(Monitor), all).await;
     check(node.address(), &shows("client.shop").token(Peer), Some(Client), all).await;
@@ -175,8 +175,8 @@ async fn without_roles_every_certificate_opens_all_that_an_address_serves() {
     let guard = |builder: Builder| builder.tls(tls).listen_clients(&clients).listen_metrics(&metrics);
     let node = start(dir.path(), &list, guard).await;
     for (address, role) in [(node.address(), Peer), (&clients, Operator), (&metrics, Monitor)] {
-        check(address, &Shows::default(), None, all).await;
-        check(address, &Shows::certificate(&ca, &["monitor.shop"]), Some(role), all).await;
+        check(address, &Credentials::default(), None, all).await;
+        check(address, &Credentials::certificate(&ca, &["monitor.shop"]), Some(role), all).await;
     }
     end([node]).await;
 }
@@ -185,7 +185,7 @@ async fn without_roles_every_certificate_opens_all_that_an_address_serves() {
 async fn a_foreign_page_changes_nothing_unless_the_application_or_the_operator_allows_it() {
     let (dir, list) = (tempfile::tempdir().unwrap(), addresses(1));
     let node = start(dir.path(), &list, |builder| builder.trust_origin("https://desk.example")).await;
-    let page = |origin: &str| Shows::default().header("origin", origin);
+    let page = |origin: &str| Credentials::default().header("origin", origin);
     let foreign = page("http://localhost:9").header("sec-fetch-site", "cross-site");
     for (route, _) in ROUTES {
         let answer = foreign.ask(node.address(), &filled(route)).await;
@@ -238,7 +238,7 @@ async fn the_table_has_every_route_of_the_library() {
     for path in paths {
         for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
             let route = format!("{method} {path}");
-            if Shows::default().ask(node.address(), &filled(&route)).await.status != 405 {
+            if Credentials::default().ask(node.address(), &filled(&route)).await.status != 405 {
                 served.insert(route);
             }
         }

@@ -33,12 +33,12 @@ fn word() -> String {
 }
 
 /// The directories of some nodes, and the list of those that form the cluster.
-struct Site {
+struct Directories {
     dir: TempDir,
     list: Vec<(u64, String)>,
 }
 
-impl Site {
+impl Directories {
     fn new(founders: u64) -> Self {
         Self { dir: tempfile::tempdir().unwrap(), list: addresses(founders) }
     }
@@ -133,7 +133,7 @@ async fn purge(node: &Node<Words>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_forms_with_a_token_admits_only_nodes_that_have_it() {
-    let site = Site::new(1);
+    let site = Directories::new(1);
     let first = site.start(1, Some(OLD)).await;
     for (token, row) in [(None, YOU_HAVE_NONE), (Some(NEW), NOT_ACCEPTED)] {
         write(&first).await;
@@ -160,7 +160,7 @@ async fn a_cluster_that_forms_with_a_token_admits_only_nodes_that_have_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_cluster_forms_while_a_node_lacks_the_token_and_a_member_with_another_takes_no_part() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     let (first, second) = (site.start(1, Some(OLD)).await, site.start(2, None).await);
     tokio::join!(why_not_written(&first, word, IT_HAS_NONE), why_not_written(&second, word, YOU_HAVE_NONE));
     end([first, second]).await;
@@ -176,7 +176,7 @@ async fn no_cluster_forms_while_a_node_lacks_the_token_and_a_member_with_another
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_back() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     end(site.two([None; 2]).await).await;
     for (tokens, row) in [
         ([None, Some(OLD)], IT_HAS_NONE),
@@ -208,7 +208,7 @@ async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_has_lost_its_token_before_the_entry_reaches_it_stops() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     end(site.two([None; 2]).await).await;
     let [first, second] = site.two([Some(OLD), None]).await;
     // As if the second had been restarted just after it had shown the token. It may stop before it answers.
@@ -229,7 +229,7 @@ async fn a_member_that_has_lost_its_token_before_the_entry_reaches_it_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_changes_in_three_steps_without_a_restart() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     let tokens = [1, 2].map(|id| Token::open(site.file(id, &[OLD])).unwrap());
     let start =
         async |id: u64| site.builder(id, None).token(tokens[id as usize - 1].clone()).start().await.unwrap();
@@ -249,7 +249,7 @@ async fn a_token_changes_in_three_steps_without_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_one() {
-    async fn check(site: &Site) {
+    async fn check(site: &Directories) {
         refusal(site.builder(1, None), NO_TOKEN).await;
         let node = site.start(1, Some(NEW)).await;
         assert!(node.raft_node().requires_token());
@@ -259,7 +259,7 @@ async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_o
     }
     let data = |dir: &Path| dir.join("node-1");
 
-    let (site, elsewhere) = (Site::new(2), Site::new(1));
+    let (site, elsewhere) = (Directories::new(2), Directories::new(1));
     let [node, lost] = site.two([Some(OLD); 2]).await;
     until(|| node.raft().requires_token()).await;
     let (pieces, file) =
@@ -279,7 +279,7 @@ async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_o
 #[tokio::test]
 async fn a_node_does_not_start_with_the_token_of_a_client() {
     let row = "a node sends the first token of its file to its peers, and this one has the role …";
-    refusal(Site::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
+    refusal(Directories::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
 }
 
 /// Whether `node` refuses an empty request to `path` for its token. Otherwise it must find fault with the content.
@@ -315,7 +315,7 @@ async fn remove(node: Node<Words>, id: u64, leader: Node<Words>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_demands_the_token_also_when_its_snapshot_covers_the_removal() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     let [first, second] = site.two([Some(OLD); 2]).await;
     remove(second, 2, first).await;
     let second = site.start(2, Some(OLD)).await;
@@ -326,7 +326,7 @@ async fn a_removed_node_demands_the_token_also_when_its_snapshot_covers_the_remo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_may_be_joining_lets_a_leader_in_and_hands_out_nothing_without_the_token() {
-    let site = Site::new(1);
+    let site = Directories::new(1);
     let first = site.start(1, Some(OLD)).await;
     until(|| first.raft().requires_token()).await;
     let second = site.start(2, Some(OLD)).await;
@@ -347,7 +347,7 @@ async fn a_node_that_may_be_joining_lets_a_leader_in_and_hands_out_nothing_witho
 
 #[tokio::test]
 async fn an_order_to_raise_the_version_does_not_overtake_the_entry_that_requires_the_token() {
-    let site = Site::new(1);
+    let site = Directories::new(1);
     let (has_formed, released) =
         (Arc::new(OnceLock::<Box<dyn Fn() -> bool + Send + Sync>>::new()), Arc::new(AtomicBool::new(false)));
     // The task that forms the cluster is also the one that raises its version.
@@ -370,7 +370,7 @@ async fn an_order_to_raise_the_version_does_not_overtake_the_entry_that_requires
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_the_token_is_not_admitted_if_that_is_required_while_its_address_is_checked() {
-    let site = Site::new(1);
+    let site = Directories::new(1);
     let (has_asked, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let noted = has_asked.clone();
     let first = site.builder(1, Some(OLD)).admit_if(move |_, _, _| {
@@ -399,7 +399,7 @@ async fn a_node_without_the_token_is_not_admitted_if_that_is_required_while_its_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_needs_the_snapshot_of_another_says_that_its_token_is_refused() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     let [first, second] = site.two([Some(OLD); 2]).await;
     purge(&second).await;
     until(|| second.status().purged_index.is_some() && first.raft().requires_token()).await;
@@ -414,7 +414,7 @@ async fn a_node_that_needs_the_snapshot_of_another_says_that_its_token_is_refuse
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_that_joins_again_needs_no_token_that_only_an_old_snapshot_requires() {
-    let site = Site::new(2);
+    let site = Directories::new(2);
     let [first, second] = site.two([Some(OLD); 2]).await;
     decided(async || first.remove_member(2).await).await.unwrap();
     end([second]).await;
