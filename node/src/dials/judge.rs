@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft_engine::Timestamp;
+use openraft_engine::{Backoff, Timestamp};
 
 use super::knowledge::{Dial, ReportedDials};
 use crate::members::sets::is_quorum;
@@ -89,13 +89,9 @@ struct Transfer {
     term: u64,
     /// How many have failed before.
     failed: u32,
-}
-
-impl Transfer {
     /// How long the next attempt waits, if this one has failed.
-    fn pause(&self) -> Duration {
-        RETRY_AFTER.saturating_mul(2_u32.saturating_pow(self.failed)).min(ONCE_IN)
-    }
+    pause: Duration,
+    later_pauses: Backoff,
 }
 
 impl Transfers {
@@ -108,19 +104,22 @@ impl Transfers {
         term: u64,
         targets: &[u64],
     ) -> Result<u64, WhyStillLeads> {
-        let failed = match self.0.get(&group) {
-            Some(last) if last.term == term && now.since(last.at) < last.pause() => {
+        let (failed, mut pauses) = match self.0.get(&group) {
+            Some(last) if last.term == term && now.since(last.at) < last.pause => {
                 return Err(WhyStillLeads::TransferFailed);
             }
-            Some(last) if last.term == term => last.failed.saturating_add(1),
+            Some(last) if last.term == term => (last.failed.saturating_add(1), last.later_pauses.clone()),
             Some(last) if now.since(last.at) < ONCE_IN => return Err(WhyStillLeads::Lately),
-            _ => 0,
+            _ => (0, Backoff::new(RETRY_AFTER, ONCE_IN)),
         };
         let turn = group
             .wrapping_add(failed.into())
             .checked_rem(targets.len() as u64)
             .ok_or(WhyStillLeads::NoTarget)?;
-        self.0.insert(group, Transfer { at: now, term, failed });
+        self.0.insert(
+            group,
+            Transfer { at: now, term, failed, pause: pauses.next_pause(), later_pauses: pauses },
+        );
         Ok(targets[turn as usize])
     }
 
