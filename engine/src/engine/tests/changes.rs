@@ -15,7 +15,7 @@ use crate::{
 
 type Change = MembershipChange<u64, ()>;
 
-fn learner(id: u64, promote: bool) -> Change {
+pub(super) fn learner(id: u64, promote: bool) -> Change {
     Change::AddLearners(btreemap! {id => NewNode { store_id: replica(id).store_id, node: (), promote }})
 }
 
@@ -36,7 +36,7 @@ fn change_if(node: &mut Bench, change: &Change, conditions: &[ChangePrecondition
 }
 
 /// Asks for a change, and all voters answer.
-fn change(node: &mut Bench, wanted: Change) -> (u64, Vec<Cmd>) {
+pub(super) fn change(node: &mut Bench, wanted: Change) -> (u64, Vec<Cmd>) {
     let (token, mut commands) = change_if(node, &wanted, &[]);
     if node.engine.timing.leader.asked.is_some() {
         commands.extend(answer(node, &[2, 3, 4, 5]));

@@ -230,35 +230,31 @@ fn a_snapshot_is_due_when_its_time_has_come_and_at_no_other_deadline_before() {
     assert_eq!(builds(&node), 1, "and however late it is noticed");
 }
 
-#[test]
-fn a_follower_without_a_report_is_waited_for_until_the_longest_election_timeout_has_passed_exactly() {
-    let limits = EngineConfig { purge_pin_bytes: 500, ..config(1) };
-    let timeout = limits.election_timeout_max;
-    let mut node = leader(limits, 9);
+/// Node 3 never reports. The purge must wait for it until exactly `limit` has passed.
+#[track_caller]
+fn assert_purge_waits_for(limit: Duration, config: EngineConfig<u64>) {
+    let mut node = leader(config, 9);
     let began = node.now;
     snapshot(&mut node);
     let last = node.engine.last_log_id();
-    node.now = began + (timeout - Duration::from_nanos(1));
+    node.now = began + (limit - Duration::from_nanos(1));
     node.report(2, last, 1);
     assert_eq!(purged(&node), None);
-    node.now = began + timeout;
+    node.now = began + limit;
     node.report(2, last, 1);
     assert_eq!(purged(&node), Some(10));
 }
 
 #[test]
+fn a_follower_without_a_report_is_waited_for_until_the_longest_election_timeout_has_passed_exactly() {
+    let limits = EngineConfig { purge_pin_bytes: 500, ..config(1) };
+    assert_purge_waits_for(limits.election_timeout_max, limits);
+}
+
+#[test]
 fn a_follower_is_absent_when_the_limit_has_passed_exactly() {
     let absence = Duration::from_secs(60);
-    let mut node = leader(EngineConfig { purge_pin_absence: absence, ..config(1) }, 9);
-    let began = node.now;
-    snapshot(&mut node);
-    let last = node.engine.last_log_id();
-    node.now = began + (absence - Duration::from_nanos(1));
-    node.report(2, last, 1);
-    assert_eq!(purged(&node), None);
-    node.now = began + absence;
-    node.report(2, last, 1);
-    assert_eq!(purged(&node), Some(10));
+    assert_purge_waits_for(absence, EngineConfig { purge_pin_absence: absence, ..config(1) });
 }
 
 #[test]

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use maplit::btreemap;
-
-use super::bench::{Bench, at, replica};
-use super::changes::{leader, outcome, refusal_of, spread};
-use crate::{ChangePrecondition, ChangeRefused, ClusterVersion, MembershipChange, NewNode};
+use super::bench::{Bench, at};
+use super::changes::{change, leader, learner, outcome, refusal_of, spread};
+use crate::{ChangePrecondition, ChangeRefused, ClusterVersion};
 
 fn set(node: &mut Bench, required: bool, preconditions: &[ChangePrecondition<u64>]) -> u64 {
     let token = node.token();
@@ -57,10 +55,7 @@ fn it_needs_the_version_and_the_membership_that_the_caller_has_seen() {
 #[test]
 fn changes_of_the_members_keep_it() {
     let mut node = raised(true);
-    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: true }};
-    let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
-    node.run();
+    change(&mut node, learner(4, true));
     for _ in 0..3 {
         spread(&mut node, &[2, 3, 4]);
         assert!(node.engine.requires_token() && node.engine.membership().membership.requires_token());

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use maplit::btreemap;
 
-use super::bench::{Bench, at, membership_entry, origin, replica, voters};
-use super::changes::{leader, outcome, refusal_of, spread};
-use crate::{AppendResult, ChangeRefused, ClusterVersion, MembershipChange, NewNode, ReplicationReport};
+use super::bench::{Bench, at, membership_entry, origin, voters};
+use super::changes::{change, leader, learner, outcome, refusal_of, spread};
+use crate::{AppendResult, ChangeRefused, ClusterVersion, ReplicationReport};
 
 const FIRST: ClusterVersion = ClusterVersion::FIRST;
 const STATED: ClusterVersion = ClusterVersion::STATED;
@@ -32,10 +32,7 @@ fn the_version_is_raised_by_a_committed_entry_and_later_changes_keep_it() {
     assert_eq!(outcome(&mut node, token), Some(Ok(at(1, 2))));
     assert_eq!(version(&node), STATED);
 
-    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: true }};
-    let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
-    node.run();
+    change(&mut node, learner(4, true));
     for _ in 0..3 {
         // Commits the admission, the joint membership that promotes the node, and the one that ends the change.
         spread(&mut node, &[2, 3, 4]);
@@ -71,10 +68,7 @@ fn an_agreed_version_needs_no_answer_of_those_who_formed_the_cluster_but_of_all_
         token
     };
     let mut node = leader();
-    let admit = btreemap! {4 => NewNode { store_id: replica(4).store_id, node: (), promote: false }};
-    let token = node.token();
-    node.engine.change_membership(node.now, token, &MembershipChange::AddLearners(admit), &[]);
-    node.run();
+    change(&mut node, learner(4, false));
     spread(&mut node, &[2, 3, 4]);
 
     let token = agree(&mut node, &[(2, FIRST)]);
