@@ -65,6 +65,7 @@ mod options;
 mod role;
 mod server;
 mod small_file;
+#[cfg(any(test, feature = "fuzzing"))]
 mod testing;
 mod tls;
 mod tokens;
@@ -78,6 +79,7 @@ pub use role::Role;
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use testing::fuzzing;
 pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};

@@ -37,6 +37,7 @@ mod recovery;
 mod segments;
 mod snapshot;
 mod store;
+#[cfg(any(test, feature = "fuzzing"))]
 mod testing;
 
 pub use db::metrics::SledMetrics;
@@ -48,5 +49,6 @@ pub use opening::SledOptions;
 pub use openraft_log_store::LogMetrics;
 pub use snapshot::{SledSnapshots, SnapshotWriter};
 pub use store::SledStore;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use testing::fuzzing;

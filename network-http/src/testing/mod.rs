@@ -1,5 +1,6 @@
 //! Code that only tests use.
 
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 #[cfg(test)]
 mod golden;

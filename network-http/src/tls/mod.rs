@@ -49,6 +49,7 @@ use plain_text::PlainText;
 use renewal::Renewal;
 pub use stream::Connection;
 use trust::OpenConnections;
+#[cfg(feature = "fuzzing")]
 pub(crate) use validity::Validity;
 
 /// A header in the answer of a node that requires TLS to a request in plain text.

@@ -105,6 +105,7 @@ impl Encoder {
     }
 
     /// The bytes that were not written to a file.
+    #[cfg(feature = "fuzzing")]
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.out
     }

@@ -4,6 +4,7 @@
 mod cuts;
 #[cfg(test)]
 mod file_cuts;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 #[cfg(test)]
 mod golden;
