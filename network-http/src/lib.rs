@@ -26,7 +26,7 @@
 //!
 //! So no urgent message waits behind much data. Each connection carries one long HTTP/2 request and one long response,
 //! whose bodies are [frames](frame). A frame names its group. The first frame in each direction states the version, the
-//! cluster and the node. On a connection for entries, groups that have waiting messages take turns.
+//! cluster and the node. On a connection for entries, groups that have waiting messages are served round-robin.
 //!
 //! A [`Resolver`] finds the socket addresses of a peer. Its answers are used for some seconds, and not after a failed
 //! connection. A slow lookup runs to its end, and the last answer is used meanwhile.

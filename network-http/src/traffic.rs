@@ -146,13 +146,13 @@ impl Values {
 /// The counters for one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    lanes: [LaneCounters; 3],
+    by_kind: [StreamCounters; 3],
     refusals: Mutex<BTreeMap<String, u64>>,
 }
 
 /// The counters for one purpose.
 #[derive(Debug, Default)]
-pub(crate) struct LaneCounters {
+pub(crate) struct StreamCounters {
     connections: AtomicU64,
     failures: AtomicU64,
     breaks: AtomicU64,
@@ -163,8 +163,8 @@ pub(crate) struct LaneCounters {
 }
 
 impl Counters {
-    pub(crate) fn lane(&self, lane: StreamKind) -> &LaneCounters {
-        &self.lanes[lane as usize]
+    pub(crate) fn of_kind(&self, kind: StreamKind) -> &StreamCounters {
+        &self.by_kind[kind as usize]
     }
 
     /// The peer has refused this node, or one of its messages.
@@ -179,15 +179,15 @@ impl Counters {
 
     fn read(&self) -> PeerTraffic {
         PeerTraffic {
-            control: self.lane(StreamKind::Control).read(),
-            append: self.lane(StreamKind::Append).read(),
-            snapshot: self.lane(StreamKind::Snapshot).read(),
+            control: self.of_kind(StreamKind::Control).read(),
+            append: self.of_kind(StreamKind::Append).read(),
+            snapshot: self.of_kind(StreamKind::Snapshot).read(),
             refusals: lock(&self.refusals).clone(),
         }
     }
 }
 
-impl LaneCounters {
+impl StreamCounters {
     pub(crate) fn connected(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }

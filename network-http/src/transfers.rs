@@ -29,7 +29,7 @@ const MIN_CHUNK_BYTES: u64 = 16 * 1024;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SnapshotLimits {
-    /// How many snapshots this node sends at the same time. Default 4, at least 1. Others wait for their turn.
+    /// How many snapshots this node sends at the same time. Default 4, at least 1. Others wait.
     pub max_sending: usize,
     /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are told to ask again
     /// later, before they open their snapshot.
@@ -61,10 +61,10 @@ impl Default for SnapshotLimits {
 /// the network ([`HttpNetwork::with_transfers`](crate::HttpNetwork::with_transfers)) and to the server
 /// ([`RaftSlot::with_transfers`](crate::RaftSlot::with_transfers)) of a node.
 #[derive(Clone, Debug)]
-pub struct SnapshotTransfers(Arc<Inner>);
+pub struct SnapshotTransfers(Arc<SharedTransfers>);
 
 #[derive(Debug)]
-struct Inner {
+struct SharedTransfers {
     limits: SnapshotLimits,
     sending: Arc<Semaphore>,
     receiving: Arc<Semaphore>,
@@ -133,7 +133,7 @@ impl SnapshotTransfers {
     /// No transfers yet, with these limits for all that will come.
     pub fn new(limits: SnapshotLimits) -> Self {
         let places = |max: usize| Arc::new(Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS)));
-        Self(Arc::new(Inner {
+        Self(Arc::new(SharedTransfers {
             sending: places(limits.max_sending),
             receiving: places(limits.max_receiving),
             kept_bytes: AtomicU64::new(0),

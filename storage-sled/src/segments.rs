@@ -13,7 +13,7 @@ use openraft_log_store::system::sync_dir;
 use openraft_log_store::{LogOptions, LogStore, OpenError as LogError};
 
 use crate::directory::error::OpenError;
-use crate::directory::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
+use crate::directory::lock::{REOPEN_PAUSE, REOPEN_TRIES};
 use crate::directory::marker::EVIDENCE;
 use crate::directory::names;
 
@@ -59,11 +59,11 @@ pub(crate) fn remove_evidence<C: RaftTypeConfig>(store: &Path) -> Result<(), Ope
 }
 
 /// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle of this process can
-/// still wind up.
+/// still be closing.
 fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
-    for _ in 0..WIND_UP_TRIES {
+    for _ in 0..REOPEN_TRIES {
         match call() {
-            Err(LogError::InUse { .. }) => thread::sleep(WIND_UP_PAUSE),
+            Err(LogError::InUse { .. }) => thread::sleep(REOPEN_PAUSE),
             result => return result,
         }
     }

@@ -15,7 +15,7 @@ use crate::directory::files::files_len;
 use crate::handle::Handle;
 use crate::identity::IdentityState;
 use crate::log::SledLog;
-use crate::snapshot::{Registry, SledSnapshots};
+use crate::snapshot::{SledSnapshots, SnapshotRegistry};
 
 /// The store of one node: one directory, with one sled database and the logs of any number of groups.
 ///
@@ -24,7 +24,7 @@ use crate::snapshot::{Registry, SledSnapshots};
 pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) identity: IdentityState<C>,
-    pub(crate) snapshots: Registry<C>,
+    pub(crate) snapshots: SnapshotRegistry<C>,
     /// The damage that the opening has found outside the log, in words.
     pub(crate) found: Vec<String>,
 }

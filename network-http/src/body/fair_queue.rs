@@ -1,5 +1,5 @@
-//! The messages that wait for one connection. Streams take turns, so that one stream with much to send does not hold up
-//! the others.
+//! `FairQueue`: the messages that wait for one connection. Its streams are served round-robin, so that one with much to send
+//! does not hold up the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -20,12 +20,12 @@ pub(crate) type Message = Vec<Bytes>;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
-/// A queue for each stream of a connection, served in turn.
+/// A queue for each stream of a connection, served round-robin.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<Waiting>);
+pub(crate) struct FairQueue(Mutex<QueueState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     /// The messages of each stream, oldest first, and since when each one waits. A stream stays until it is forgotten.
     streams: BTreeMap<u64, VecDeque<(Instant, Message)>>,
     /// The streams that have messages; the first one is next.
@@ -39,7 +39,7 @@ fn size(message: &Message) -> usize {
     message.iter().map(Bytes::len).sum()
 }
 
-impl Turns {
+impl FairQueue {
     /// Adds a message of `stream`. The connection is woken only if it has sent all earlier messages, so it then takes
     /// everything that has gathered.
     ///
@@ -74,7 +74,7 @@ impl Turns {
         }
     }
 
-    /// The next message, from the stream whose turn it is, and since when it waits.
+    /// The next message, from the stream that is next, and since when it waits.
     pub(crate) fn pop(&self) -> Option<(Instant, Message)> {
         lock(&self.0).pop()
     }
@@ -92,11 +92,11 @@ impl Turns {
     }
 }
 
-impl Waiting {
+impl QueueState {
     fn pop(&mut self) -> Option<(Instant, Message)> {
         let stream = self.order.pop_front()?;
-        let messages = self.streams.get_mut(&stream).expect("a stream without messages has no turn");
-        let (since, message) = messages.pop_front().expect("a stream without messages has no turn");
+        let messages = self.streams.get_mut(&stream).expect("a stream without messages is not in the order");
+        let (since, message) = messages.pop_front().expect("a stream without messages is not in the order");
         if !messages.is_empty() {
             self.order.push_back(stream);
         }
@@ -119,45 +119,45 @@ mod tests {
         vec![Bytes::from(content)]
     }
 
-    fn names(turns: &Turns) -> Vec<u8> {
-        std::iter::from_fn(|| turns.pop()).map(|(_, message)| message[0][0]).collect()
+    fn names(queue: &FairQueue) -> Vec<u8> {
+        std::iter::from_fn(|| queue.pop()).map(|(_, message)| message[0][0]).collect()
     }
 
     #[test]
-    fn streams_take_turns_and_each_keeps_its_order() {
-        let turns = Turns::default();
+    fn streams_are_served_round_robin_and_each_keeps_its_order() {
+        let queue = FairQueue::default();
         for name in [11, 12, 13, 14] {
-            turns.push(1, message(name, 1)).unwrap();
+            queue.push(1, message(name, 1)).unwrap();
         }
-        turns.push(2, message(21, 1)).unwrap();
-        turns.push(3, message(31, 1)).unwrap();
-        turns.push(3, message(32, 1)).unwrap();
-        assert_eq!(names(&turns), [11, 21, 31, 12, 32, 13, 14]);
+        queue.push(2, message(21, 1)).unwrap();
+        queue.push(3, message(31, 1)).unwrap();
+        queue.push(3, message(32, 1)).unwrap();
+        assert_eq!(names(&queue), [11, 21, 31, 12, 32, 13, 14]);
     }
 
     #[test]
     fn a_stream_that_is_forgotten_takes_its_messages_along() {
-        let turns = Turns::default();
-        turns.push(1, message(11, 1)).unwrap();
-        turns.push(2, message(21, 1)).unwrap();
-        turns.push(1, message(12, 1)).unwrap();
-        turns.forget(1);
-        turns.push(1, message(13, 1)).unwrap();
-        assert_eq!(names(&turns), [21, 13]);
-        assert_eq!(lock(&turns.0).bytes, 0);
+        let queue = FairQueue::default();
+        queue.push(1, message(11, 1)).unwrap();
+        queue.push(2, message(21, 1)).unwrap();
+        queue.push(1, message(12, 1)).unwrap();
+        queue.forget(1);
+        queue.push(1, message(13, 1)).unwrap();
+        assert_eq!(names(&queue), [21, 13]);
+        assert_eq!(lock(&queue.0).bytes, 0);
     }
 
     #[test]
     fn a_full_queue_refuses_whole_messages_but_none_of_a_stream_that_is_alone() {
-        let turns = Turns::default();
-        turns.push(1, message(11, FULL_BYTES)).unwrap();
-        turns.push(1, message(12, FULL_BYTES)).unwrap();
-        assert_eq!(turns.push(2, message(21, 1)), Err(Full));
-        assert_eq!(names(&turns), [11, 12]);
-        turns.push(2, message(22, FULL_BYTES - 1)).unwrap();
-        turns.push(1, message(13, 1)).unwrap();
-        assert_eq!(turns.push(1, message(14, 1)), Err(Full));
-        assert_eq!(names(&turns), [22, 13]);
+        let queue = FairQueue::default();
+        queue.push(1, message(11, FULL_BYTES)).unwrap();
+        queue.push(1, message(12, FULL_BYTES)).unwrap();
+        assert_eq!(queue.push(2, message(21, 1)), Err(Full));
+        assert_eq!(names(&queue), [11, 12]);
+        queue.push(2, message(22, FULL_BYTES - 1)).unwrap();
+        queue.push(1, message(13, 1)).unwrap();
+        assert_eq!(queue.push(1, message(14, 1)), Err(Full));
+        assert_eq!(names(&queue), [22, 13]);
     }
 
     #[derive(Default)]
@@ -171,14 +171,14 @@ mod tests {
 
     #[test]
     fn messages_that_gather_wake_the_connection_once() {
-        let (turns, count) = (Turns::default(), Arc::new(Count::default()));
+        let (queue, count) = (FairQueue::default(), Arc::new(Count::default()));
         let waker = count.clone().into();
         let context = Context::from_waker(&waker);
-        assert!(turns.poll_pop(&context).is_pending());
+        assert!(queue.poll_pop(&context).is_pending());
         for name in 0..9 {
-            turns.push(name, message(name as u8, 1)).unwrap();
+            queue.push(name, message(name as u8, 1)).unwrap();
         }
         assert_eq!(count.0.load(Ordering::Relaxed), 1);
-        assert_eq!(names(&turns).len(), 9);
+        assert_eq!(names(&queue).len(), 9);
     }
 }

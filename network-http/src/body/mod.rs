@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::traffic::Counters;
 use crate::wire::StreamKind;
 use crate::wire::frame::{Frame, FrameDecoder, FrameError};
-use fair_queue::{Message, Turns};
+use fair_queue::{FairQueue, Message};
 
 /// Pieces smaller than this are joined with the small pieces after them, so that many small messages need only one
 /// write.
@@ -50,8 +50,8 @@ impl From<Bytes> for Piece {
 #[derive(Debug)]
 enum Queue {
     Bounded(mpsc::Receiver<Piece>),
-    Turns {
-        queue: Arc<Turns>,
+    Fair {
+        queue: Arc<FairQueue>,
         /// The rest of the message that is being sent.
         message: <Message as IntoIterator>::IntoIter,
         /// Since when this message waits, if nothing of it was sent.
@@ -63,7 +63,7 @@ impl Queue {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         match self {
             Self::Bounded(queue) => queue.poll_recv(cx),
-            Self::Turns { queue, message, since } => loop {
+            Self::Fair { queue, message, since } => loop {
                 if let Some(bytes) = message.next() {
                     return Poll::Ready(Some(Piece { bytes, since: since.take() }));
                 }
@@ -77,7 +77,7 @@ impl Queue {
     fn next_now(&mut self) -> Option<Piece> {
         match self {
             Self::Bounded(queue) => queue.try_recv().ok(),
-            Self::Turns { queue, message, since } => loop {
+            Self::Fair { queue, message, since } => loop {
                 if let Some(bytes) = message.next() {
                     return Some(Piece { bytes, since: since.take() });
                 }
@@ -113,8 +113,8 @@ impl FrameBody {
     }
 
     /// A body that takes its messages from `queue`. It has no end.
-    pub(crate) fn in_turns(queue: Arc<Turns>) -> Self {
-        Self::new(Queue::Turns { queue, message: Vec::new().into_iter(), since: None })
+    pub(crate) fn fair(queue: Arc<FairQueue>) -> Self {
+        Self::new(Queue::Fair { queue, message: Vec::new().into_iter(), since: None })
     }
 
     fn new(queue: Queue) -> Self {
@@ -134,8 +134,8 @@ impl FrameBody {
     }
 
     /// The same body, which counts what is sent.
-    pub(crate) fn counted(mut self, counters: Arc<Counters>, lane: StreamKind) -> Self {
-        self.counters = Some((counters, lane));
+    pub(crate) fn counted(mut self, counters: Arc<Counters>, kind: StreamKind) -> Self {
+        self.counters = Some((counters, kind));
         self
     }
 }
@@ -183,8 +183,8 @@ impl Body for FrameBody {
             oldest = oldest.or(piece.since);
         }
         let data = joined.map_or(first, BytesMut::freeze);
-        if let Some((counters, lane)) = &self.counters {
-            counters.lane(*lane).wrote(data.len(), messages, oldest);
+        if let Some((counters, kind)) = &self.counters {
+            counters.of_kind(*kind).wrote(data.len(), messages, oldest);
         }
         Poll::Ready(Some(Ok(hyper::body::Frame::data(data))))
     }

@@ -13,7 +13,7 @@ use openraft_adapters::{
 use openraft_engine::{AppendReply, AppendResult};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::append_connection::Share;
+use super::append_connection::ConnectionShare;
 use super::peer::Peer;
 use crate::body::fair_queue::Full;
 use crate::wire::frame::{Frame, Kind};
@@ -46,7 +46,7 @@ struct Waiting {
 
 enum StreamState<C: RaftTypeConfig> {
     Unused,
-    Running(Share<C>),
+    Running(ConnectionShare<C>),
     Broken(NetworkError),
 }
 
@@ -137,7 +137,7 @@ impl<C: RaftTypeConfig> HttpAppendStream<C> {
         if let Some(Waiting { bytes, sent, .. }) = self.waiting.pop_front() {
             let since = self.last_reply.map_or(sent, |reply| reply.max(sent));
             self.peer.route.answered(bytes, now - since);
-            self.peer.route.counters.lane(StreamKind::Append).answered(now - sent);
+            self.peer.route.counters.of_kind(StreamKind::Append).answered(now - sent);
         }
         self.last_reply = Some(now);
         Ok(reply)

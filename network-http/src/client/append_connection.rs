@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::route::Route;
 use crate::body::FrameBody;
-use crate::body::fair_queue::{Full, Message, Turns};
+use crate::body::fair_queue::{FairQueue, Full, Message};
 use crate::wire::StreamKind;
 use crate::wire::frame::Frame;
 use crate::{OwnedTask, lock};
@@ -31,7 +31,7 @@ pub(crate) struct AppendConnection<C: RaftTypeConfig> {
 
 struct ConnectionState<C: RaftTypeConfig> {
     /// The messages that are not sent yet.
-    outbound: Arc<Turns>,
+    outbound: Arc<FairQueue>,
     /// What the streams wait for, or why the connection has ended.
     expected: Mutex<Result<Expected<C>, NetworkError>>,
 }
@@ -61,7 +61,7 @@ struct Expecting {
 impl<C: RaftTypeConfig> AppendConnection<C> {
     /// Opens a connection. Messages wait in memory until it is open.
     pub(super) fn open(route: &Arc<Route<C>>) -> Arc<Self> {
-        let outbound = Arc::new(Turns::default());
+        let outbound = Arc::new(FairQueue::default());
         let expected =
             Expected { streams: BTreeMap::new(), messages: BTreeMap::new(), bytes: 0, last_answer: None };
         let shared = Arc::new(ConnectionState { outbound, expected: Mutex::new(Ok(expected)) });
@@ -82,7 +82,7 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
     ///
     /// # Errors
     /// If the connection has ended.
-    pub(super) fn join(self: Arc<Self>) -> Result<Share<C>, NetworkError> {
+    pub(super) fn join(self: Arc<Self>) -> Result<ConnectionShare<C>, NetworkError> {
         let (sender, answers) = mpsc::unbounded_channel();
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         lock(&self.shared.expected)
@@ -90,20 +90,20 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
             .map_err(|error| error.clone())?
             .streams
             .insert(stream, Stream { answers: sender, messages: 0, bytes: 0 });
-        Ok(Share { connection: self, stream, answers })
+        Ok(ConnectionShare { connection: self, stream, answers })
     }
 }
 
 /// One stream's part of a connection. When it is dropped, its messages that were not sent yet are dropped too, and
 /// answers to the others are ignored.
-pub(super) struct Share<C: RaftTypeConfig> {
+pub(super) struct ConnectionShare<C: RaftTypeConfig> {
     connection: Arc<AppendConnection<C>>,
     stream: u64,
     /// The answers to this stream's messages.
     pub(super) answers: mpsc::UnboundedReceiver<Arrival<C::NodeId>>,
 }
 
-impl<C: RaftTypeConfig> Share<C> {
+impl<C: RaftTypeConfig> ConnectionShare<C> {
     /// The id for the next message.
     pub(super) fn next_id(&self) -> u64 {
         self.connection.next_id.fetch_add(1, Ordering::Relaxed)
@@ -113,7 +113,7 @@ impl<C: RaftTypeConfig> Share<C> {
     /// their way, and may have to be transferred first.
     ///
     /// # Errors
-    /// If too much waits already. If the connection has ended, [`answers`](Share::answers) says why.
+    /// If too much waits already. If the connection has ended, [`answers`](ConnectionShare::answers) says why.
     pub(super) fn send(&self, id: u64, bytes: u64, message: Message) -> Result<u64, Full> {
         let shared = &self.connection.shared;
         let others = match &mut *lock(&shared.expected) {
@@ -139,7 +139,7 @@ impl<C: RaftTypeConfig> Share<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Share<C> {
+impl<C: RaftTypeConfig> Drop for ConnectionShare<C> {
     fn drop(&mut self) {
         let shared = &self.connection.shared;
         if let Ok(expected) = &mut *lock(&shared.expected) {
@@ -199,7 +199,7 @@ impl<C: RaftTypeConfig> ConnectionState<C> {
 
 /// Opens the connection and reads answers until it ends.
 async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<ConnectionState<C>>) {
-    let mut link = match route.open(StreamKind::Append, FrameBody::in_turns(shared.outbound.clone())).await {
+    let mut link = match route.open(StreamKind::Append, FrameBody::fair(shared.outbound.clone())).await {
         Ok(link) => link,
         Err(error) => return shared.end(&error),
     };

@@ -24,11 +24,11 @@ const SHORT: Duration = Duration::from_millis(5);
 /// From this speed on, a line counts as fast, in bytes per second.
 const FAST: u64 = 1 << 20;
 /// Smaller messages do not show whether a line is fast.
-const TELLING_BYTES: u64 = 16 * 1024;
+const MIN_SAMPLE_BYTES: u64 = 16 * 1024;
 
 /// Whether a message of this size, answered after this time, shows that the line is fast.
 pub(super) fn is_fast(bytes: u64, time: Duration) -> bool {
-    bytes >= TELLING_BYTES && u128::from(bytes) * 1_000_000 >= u128::from(FAST) * time.as_micros()
+    bytes >= MIN_SAMPLE_BYTES && u128::from(bytes) * 1_000_000 >= u128::from(FAST) * time.as_micros()
 }
 
 /// The small send buffer of a connection. It stays small until the line is known to be fast.
@@ -57,7 +57,7 @@ pub(super) fn prepare(
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(silence))?;
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(silence))?;
-    // A busy machine makes either look longer than it is.
+    // A busy machine makes both measurements too long, so the shorter one counts.
     if round_trip.into_iter().chain(connection.round_trip).min() > Some(SHORT) {
         return Ok(None);
     }

@@ -21,7 +21,7 @@ use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
 use crate::traffic::Counters;
 use crate::wire::frame::Kind;
-use crate::wire::handshake::{self, Answer, Refusal};
+use crate::wire::handshake::{self, HelloVerdict, Refusal};
 use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
 
 /// Why a stream could not be opened.
@@ -170,14 +170,14 @@ pub(crate) struct Destination<'a, NID> {
     pub(crate) name: &'a str,
     pub(crate) node_id: NID,
     pub(crate) address: &'a str,
-    pub(crate) lane: StreamKind,
+    pub(crate) kind: StreamKind,
     /// About how long a message and its answer take, if the peer has answered before.
     pub(crate) round_trip: Option<Duration>,
     /// The header with this node's token, if it has one.
     pub(crate) authorization: Option<HeaderValue>,
 }
 
-/// Opens a stream for `destination.lane` on a new connection. It sends a hello, and then `body`.
+/// Opens a stream for `destination.kind` on a new connection. It sends a hello, and then `body`.
 pub(crate) async fn open_stream<NID: NodeId>(
     destination: Destination<'_, NID>,
     stream: Connection,
@@ -185,7 +185,7 @@ pub(crate) async fn open_stream<NID: NodeId>(
     body: FrameBody,
     options: &HttpOptions,
 ) -> Result<Link<NID>, OpenError> {
-    let Destination { name, node_id, address, lane, round_trip, authorization } = destination;
+    let Destination { name, node_id, address, kind, round_trip, authorization } = destination;
     if let Some(shown) = stream.shown() {
         shown
             .is_of_node("its", &node_id, &me.cluster_name)
@@ -194,11 +194,11 @@ pub(crate) async fn open_stream<NID: NodeId>(
     let hello =
         Hello { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to: node_id };
     let body = body.preceded_by(wire::to_versioned_frame(Kind::Hello, WIRE_VERSION, &hello));
-    let mut request = post(name, address, lane.path(), authorization, body)?;
-    if lane == StreamKind::Snapshot {
+    let mut request = post(name, address, kind.path(), authorization, body)?;
+    if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
     }
-    let bulk = matches!(lane, StreamKind::Append | StreamKind::Snapshot);
+    let bulk = matches!(kind, StreamKind::Append | StreamKind::Snapshot);
     let mut small_buffer = None;
     if bulk {
         let silence = options.keep_alive_interval + options.keep_alive_timeout;
@@ -209,7 +209,7 @@ pub(crate) async fn open_stream<NID: NodeId>(
     let opening = async {
         let response = sender.send_request(request).await.map_err(|e| no_node(name, &e))?;
         if !response.status().is_success() {
-            return Err(another_server(name, response.status(), lane.path()).into());
+            return Err(another_server(name, response.status(), kind.path()).into());
         }
         let known_version = wire::known_version(response.headers());
         let resumes = response.headers().contains_key(RESUME_HEADER);
@@ -219,8 +219,8 @@ pub(crate) async fn open_stream<NID: NodeId>(
             return Err(NetworkError::unreachable_because(name, "it ended the handshake").into());
         };
         match handshake::judge_reply(node_id, &first).map_err(|e| NetworkError::unreachable(name, &e))? {
-            Answer::Accepted(peer) => Ok((reader, peer, known_version, resumes)),
-            Answer::Refused(refusal) => Err(OpenError::Refused(refusal)),
+            HelloVerdict::Accepted(peer) => Ok((reader, peer, known_version, resumes)),
+            HelloVerdict::Refused(refusal) => Err(OpenError::Refused(refusal)),
         }
     };
     let after = options.handshake_timeout;

@@ -85,7 +85,7 @@ impl<C: RaftTypeConfig> Control<C> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         lock(&self.shared.waiting).as_mut().map_err(|error| error.clone())?.insert(id, sender);
-        let _forget = Forget { shared: &self.shared, id };
+        let _remove = RemoveOnDrop { shared: &self.shared, id };
         let begun = Instant::now();
         let frame = frame::encode_small(group, kind, id, payload);
         self.outbound.try_send(Piece::counted(frame)).map_err(|_| {
@@ -94,7 +94,7 @@ impl<C: RaftTypeConfig> Control<C> {
         let answer = receiver
             .await
             .unwrap_or_else(|_| Err(NetworkError::unreachable_because(name, "the connection was closed")))?;
-        self.shared.counters.lane(StreamKind::Control).answered(begun.elapsed());
+        self.shared.counters.of_kind(StreamKind::Control).answered(begun.elapsed());
         if answer.kind == Kind::Error {
             let error: WireError =
                 wire::from_frame(&answer).map_err(|e| self.shared.close(&e.to_string()))?;
@@ -114,12 +114,12 @@ impl<C: RaftTypeConfig> Control<C> {
 }
 
 /// Removes a request from those that wait when its caller stops waiting.
-struct Forget<'a> {
+struct RemoveOnDrop<'a> {
     shared: &'a ControlShared,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
         if let Ok(waiting) = &mut *lock(&self.shared.waiting) {
             waiting.remove(&self.id);
@@ -140,7 +140,7 @@ impl ControlShared {
     fn fail(&self, error: NetworkError) {
         let ended = std::mem::replace(&mut *lock(&self.waiting), Err(error.clone()));
         if let Ok(waiting) = ended {
-            self.counters.lane(StreamKind::Control).broke();
+            self.counters.of_kind(StreamKind::Control).broke();
             self.outage.broke(Instant::now(), &error);
             for (_, sender) in waiting {
                 let _ = sender.send(Err(error.clone()));

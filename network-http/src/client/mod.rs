@@ -50,7 +50,7 @@ use crate::tls::Tls;
 use crate::tokens::TokenSet;
 use crate::traffic::Traffic;
 use crate::transfers::SnapshotTransfers;
-use crate::wire::addressing::Named;
+use crate::wire::addressing::NodeName;
 use crate::wire::{self, FIRST_GROUP, FORM_PATH, GROUP_PATH, JOIN_PATH, TOKEN_PATH};
 pub use connect::innermost;
 pub use dialer::Dialer;
@@ -77,7 +77,7 @@ impl PeerAddress for BasicNode {
 type AddressOf<N> = Box<dyn Fn(&N) -> String + Send + Sync>;
 
 /// The values that all peers share.
-struct FactoryState<C: RaftTypeConfig> {
+struct SharedClient<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     options: HttpOptions,
     dialer: Mutex<Dialer>,
@@ -98,7 +98,7 @@ struct FactoryState<C: RaftTypeConfig> {
     elsewhere: Mutex<BTreeMap<C::NodeId, String>>,
 }
 
-impl<C: RaftTypeConfig> FactoryState<C> {
+impl<C: RaftTypeConfig> SharedClient<C> {
     fn version(&self) -> ClusterVersion {
         ClusterVersion(self.version.load(Ordering::Relaxed))
     }
@@ -139,7 +139,7 @@ type Routes<C> = LiteMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>
 /// At every handshake, this node's identity is read from the identity store. So the network can be created before the
 /// cluster is formed. It must be used within a tokio runtime with I/O and time.
 pub struct HttpNetwork<C: RaftTypeConfig> {
-    shared: Arc<FactoryState<C>>,
+    shared: Arc<SharedClient<C>>,
     group: u64,
 }
 
@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Self {
         let dialer =
             Dialer::new(None, options.connect_timeout).with_handshake_within(options.handshake_timeout);
-        let shared = FactoryState {
+        let shared = SharedClient {
             identity,
             options,
             dialer: Mutex::new(dialer),
@@ -283,7 +283,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Result<GroupReply<C::Node>, NetworkError> {
         let address = (self.shared.address)(node);
         let name = target.map_or_else(|| address.clone(), |target| describe(&target, &address));
-        let meant = Named::new(self.shared.identity.identity().cluster_id, target);
+        let meant = NodeName::new(self.shared.identity.identity().cluster_id, target);
         self.ask((GROUP_PATH, "change a group of"), &name, &address, request, Some(meant)).await
     }
 
@@ -295,7 +295,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         target: &str,
         address: &str,
         request: &Q,
-        meant: Option<Named>,
+        meant: Option<NodeName>,
     ) -> Result<A, NetworkError> {
         let (options, body) = (&self.shared.options, wire::to_payload(request));
         let max_answer = MAX_SMALL_FRAME_BYTES as usize;

@@ -15,7 +15,7 @@ use super::connect::{self, OpenConnection};
 use super::dialer::Dialer;
 use crate::lock;
 use crate::options::HttpOptions;
-use crate::wire::addressing::Named;
+use crate::wire::addressing::NodeName;
 use crate::wire::{VERSION_HEADER, WIRE_VERSION};
 
 /// A plain request.
@@ -28,13 +28,13 @@ pub(super) struct PlainRequest<'a> {
     /// The most bytes of the answer.
     pub(super) max_answer: usize,
     /// The node that must answer, if the body does not name it.
-    pub(super) meant: Option<Named>,
+    pub(super) meant: Option<NodeName>,
     /// The header with this node's token, if it has one.
     pub(super) authorization: Option<HeaderValue>,
 }
 
 /// A connection on which no request waits.
-struct Unused {
+struct IdleConnection {
     sender: http2::SendRequest<Full<Bytes>>,
     /// Keeps it open.
     _connection: OpenConnection,
@@ -43,17 +43,17 @@ struct Unused {
 /// At most one connection to each address, for the next request. A request has its connection for itself, and gives it back only
 /// after an answer: after a failure, the next request opens another one.
 #[derive(Default)]
-pub(super) struct Connections(Mutex<BTreeMap<String, Unused>>);
+pub(super) struct Connections(Mutex<BTreeMap<String, IdleConnection>>);
 
 impl Connections {
-    fn take(&self, address: &str) -> Option<Unused> {
-        lock(&self.0).remove(address).filter(|unused| !unused.sender.is_closed())
+    fn take(&self, address: &str) -> Option<IdleConnection> {
+        lock(&self.0).remove(address).filter(|idle| !idle.sender.is_closed())
     }
 
-    fn give_back(&self, address: &str, unused: Unused) {
+    fn give_back(&self, address: &str, idle: IdleConnection) {
         let mut all = lock(&self.0);
-        all.retain(|_, unused| !unused.sender.is_closed());
-        all.insert(address.to_owned(), unused);
+        all.retain(|_, idle| !idle.sender.is_closed());
+        all.insert(address.to_owned(), idle);
     }
 }
 
@@ -75,12 +75,12 @@ impl PlainRequest<'_> {
     ) -> Result<Bytes, NetworkError> {
         let (target, address) = (self.target, self.address);
         let mut open = match connections.and_then(|connections| connections.take(address)) {
-            Some(unused) => unused,
+            Some(idle) => idle,
             None => {
                 let stream = dialer.for_http2().dial(address).await;
                 let stream = stream.map_err(|reason| NetworkError::unreachable_because(target, reason))?;
                 let (sender, connection) = connect::http2(target, stream, options, true).await?;
-                Unused { sender, _connection: connection }
+                IdleConnection { sender, _connection: connection }
             }
         };
         let answer =
@@ -109,7 +109,7 @@ impl PlainRequest<'_> {
         if !response.headers().contains_key(VERSION_HEADER) {
             return Err(connect::another_server(target, status, path));
         }
-        if let Some((meant, found)) = meant.zip(Named::read(response.headers())) {
+        if let Some((meant, found)) = meant.zip(NodeName::read(response.headers())) {
             meant.judge(&found).map_err(|reason| NetworkError::unreachable_because(target, reason))?;
         }
         let body = Limited::new(response.into_body(), max_answer)

@@ -76,16 +76,16 @@ const LONGEST: Duration = Duration::from_secs(60);
 /// Runs one lookup at a time for each address, to its end, and remembers the answers.
 pub(crate) struct Lookups {
     resolver: Arc<dyn Resolver>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<LookupCache>>,
 }
 
 #[derive(Default)]
-struct Known {
-    answers: BTreeMap<String, Answer>,
+struct LookupCache {
+    answers: BTreeMap<String, Resolved>,
     running: BTreeMap<String, Lookup>,
 }
 
-struct Answer {
+struct Resolved {
     found: Vec<SocketAddr>,
     at: Instant,
     /// Whether a connection to these addresses has failed since.
@@ -139,7 +139,7 @@ impl Lookups {
     }
 
     /// The lookup that runs for `address`, or a new one.
-    fn lookup(&self, known: &mut Known, address: &str) -> Lookup {
+    fn lookup(&self, known: &mut LookupCache, address: &str) -> Lookup {
         // A task that has panicked, or whose runtime has ended, has left its entry behind.
         if let Some(lookup) = known.running.get(address).filter(|lookup| lookup.result.has_changed().is_ok())
         {
@@ -174,14 +174,14 @@ impl Lookups {
     }
 }
 
-impl Known {
+impl LookupCache {
     fn ended(&mut self, address: String, found: Option<&[SocketAddr]>) {
         self.running.remove(&address);
         let Some(found) = found else { return };
         if self.answers.len() >= MANY {
             self.answers.retain(|_, answer| answer.at.elapsed() < OLD);
         }
-        self.answers.insert(address, Answer { found: found.to_vec(), at: Instant::now(), failed: false });
+        self.answers.insert(address, Resolved { found: found.to_vec(), at: Instant::now(), failed: false });
     }
 }
 

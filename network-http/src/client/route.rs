@@ -16,7 +16,7 @@ use super::connect::{self, Destination, Link, OpenError};
 use super::control::Control;
 use super::outage::Outage;
 use super::plain::PlainRequest;
-use super::{FactoryState, bulk, describe};
+use super::{SharedClient, bulk, describe};
 use crate::body::FrameBody;
 use crate::lock;
 use crate::traffic::Counters;
@@ -39,7 +39,7 @@ const APPEND_CONNECTIONS: usize = 2;
 
 /// The connections to one peer, which all groups share.
 pub(crate) struct Route<C: RaftTypeConfig> {
-    shared: Arc<FactoryState<C>>,
+    shared: Arc<SharedClient<C>>,
     node_id: C::NodeId,
     address: String,
     /// The name of the peer in errors and logs.
@@ -57,7 +57,7 @@ pub(crate) struct Route<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Route<C> {
-    pub(crate) fn new(shared: Arc<FactoryState<C>>, node_id: C::NodeId, address: String) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<SharedClient<C>>, node_id: C::NodeId, address: String) -> Arc<Self> {
         let name = describe(&node_id, &address);
         let own_store = shared.identity.identity().replica.store_id.0;
         let seed = own_store as u64 ^ (own_store >> 64) as u64 ^ u64::from(crc32fast::hash(name.as_bytes()));
@@ -90,12 +90,12 @@ impl<C: RaftTypeConfig> Route<C> {
     /// Opens a stream on a new connection, and notes whether this succeeded.
     pub(crate) async fn open(
         &self,
-        lane: StreamKind,
+        kind: StreamKind,
         body: FrameBody,
     ) -> Result<Link<C::NodeId>, NetworkError> {
         self.outage.gate(Instant::now())?;
-        let counters = self.counters.lane(lane);
-        match self.try_open(lane, body.counted(self.counters.clone(), lane)).await {
+        let counters = self.counters.of_kind(kind);
+        match self.try_open(kind, body.counted(self.counters.clone(), kind)).await {
             Ok(link) => {
                 counters.connected();
                 self.outage.up();
@@ -115,18 +115,18 @@ impl<C: RaftTypeConfig> Route<C> {
     }
 
     /// An open connection has broken.
-    pub(crate) fn broke(&self, lane: StreamKind, error: &NetworkError) {
-        self.counters.lane(lane).broke();
+    pub(crate) fn broke(&self, kind: StreamKind, error: &NetworkError) {
+        self.counters.of_kind(kind).broke();
         self.outage.broke(Instant::now(), error);
     }
 
-    async fn try_open(&self, lane: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
+    async fn try_open(&self, kind: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
         let elsewhere = lock(&self.shared.elsewhere).get(&self.node_id).cloned();
         let elsewhere = elsewhere.filter(|address| *address != self.address);
         let other = elsewhere.filter(|_| self.look_elsewhere.load(Ordering::Relaxed));
         let result = match &other {
-            Some(address) => self.open_at(&describe(&self.node_id, address), address, lane, body).await,
-            None => self.open_at(&self.name, &self.address, lane, body).await,
+            Some(address) => self.open_at(&describe(&self.node_id, address), address, kind, body).await,
+            None => self.open_at(&self.name, &self.address, kind, body).await,
         };
         // After a failure the next attempt is made at the other address, if there is one.
         self.look_elsewhere.store(result.is_ok() == other.is_some(), Ordering::Relaxed);
@@ -137,7 +137,7 @@ impl<C: RaftTypeConfig> Route<C> {
         &self,
         name: &str,
         address: &str,
-        lane: StreamKind,
+        kind: StreamKind,
         body: FrameBody,
     ) -> Result<Link<C::NodeId>, OpenError> {
         let options = &self.shared.options;
@@ -146,7 +146,7 @@ impl<C: RaftTypeConfig> Route<C> {
         let round_trip = self.outage.round_trip();
         let authorization = self.shared.authorization();
         let destination =
-            Destination { name, node_id: self.node_id, address, lane, round_trip, authorization };
+            Destination { name, node_id: self.node_id, address, kind, round_trip, authorization };
         let begun = Instant::now();
         let link =
             connect::open_stream(destination, stream, self.shared.identity.identity(), body, options).await?;

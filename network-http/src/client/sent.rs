@@ -15,7 +15,7 @@ const MARKS_MAX: usize = 256;
 const READ_BYTES: usize = 1 << 20;
 
 /// A snapshot, and how much of it was sent.
-pub(super) struct Sent<'a> {
+pub(super) struct SentPart<'a> {
     source: &'a dyn SnapshotSource,
     offset: u64,
     hasher: crc32fast::Hasher,
@@ -23,10 +23,10 @@ pub(super) struct Sent<'a> {
     marks: VecDeque<(u64, crc32fast::Hasher)>,
     /// How much the receiver has said to have. `None` before it has said anything.
     arrived: Option<u64>,
-    vain: u32,
+    stalls: u32,
 }
 
-impl<'a> Sent<'a> {
+impl<'a> SentPart<'a> {
     pub(super) fn new(source: &'a dyn SnapshotSource) -> Self {
         Self {
             source,
@@ -34,7 +34,7 @@ impl<'a> Sent<'a> {
             hasher: crc32fast::Hasher::new(),
             marks: VecDeque::new(),
             arrived: None,
-            vain: 0,
+            stalls: 0,
         }
     }
 
@@ -48,8 +48,8 @@ impl<'a> Sent<'a> {
     }
 
     /// How often in a row the transfer continued without any more bytes at the receiver.
-    pub(super) fn vain(&self) -> u32 {
-        self.vain
+    pub(super) fn stalls(&self) -> u32 {
+        self.stalls
     }
 
     /// The checksum of everything before [`offset`](Self::offset).
@@ -91,8 +91,8 @@ impl<'a> Sent<'a> {
             // newest snapshot if one is still needed.
             return Err("it no longer has the first part of the snapshot".to_owned());
         }
-        self.vain = match self.arrived.replace(bytes) {
-            Some(before) if bytes <= before => self.vain + 1,
+        self.stalls = match self.arrived.replace(bytes) {
+            Some(before) if bytes <= before => self.stalls + 1,
             _ => 0,
         };
         if bytes != self.offset {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::bulk;
 use super::connect::Link;
 use super::peer::Peer;
-use super::sent::Sent;
+use super::sent::SentPart;
 use crate::body::{FrameBody, Piece, ReadFrameError};
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 use crate::transfers::Progress;
@@ -34,10 +34,10 @@ pub(super) const WINDOW_BYTES: u64 = 8 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often in a row a transfer may break without any more bytes at the peer.
-const VAIN_ATTEMPTS_MAX: u32 = 5;
+const MAX_STALLS: u32 = 5;
 
 /// Why the peer has not answered the snapshot.
-enum Failure {
+enum TransferError {
     /// The connection broke. The transfer can continue on another one.
     Broken(NetworkError),
     /// The peer receives as many snapshots as it may.
@@ -46,7 +46,7 @@ enum Failure {
     Final(NetworkError),
 }
 
-impl Failure {
+impl TransferError {
     fn error(self) -> NetworkError {
         let (Self::Broken(error) | Self::Busy(error) | Self::Final(error)) = self;
         error
@@ -64,7 +64,7 @@ pub(crate) async fn offer<C: RaftTypeConfig>(
             Ok(connection) => {
                 return Ok(Box::new(move |header, source| Box::pin(send(connection, header, source))));
             }
-            Err(Failure::Busy(_)) => {
+            Err(TransferError::Busy(_)) => {
                 tracing::debug!(
                     target = peer.route.name,
                     ?pause,
@@ -85,7 +85,7 @@ async fn send<C: RaftTypeConfig>(
     source: Box<dyn SnapshotSource>,
 ) -> Result<SnapshotReplyOf<C>, NetworkError> {
     let (peer, within) = (connection.peer.clone(), connection.within);
-    let mut sent = Sent::new(&*source);
+    let mut sent = SentPart::new(&*source);
     let mut progress = peer.route.transfers().begin(
         connection.link.peer.node_id,
         peer.group,
@@ -105,11 +105,11 @@ async fn send<C: RaftTypeConfig>(
             }
             Err(failure) => failure,
         };
-        if sent.vain() == 0 {
+        if sent.stalls() == 0 {
             pause = PAUSE_MIN;
         }
-        let broke = matches!(failure, Failure::Broken(_));
-        let resumes = connection.link.resumes && broke && sent.vain() < VAIN_ATTEMPTS_MAX;
+        let broke = matches!(failure, TransferError::Broken(_));
+        let resumes = connection.link.resumes && broke && sent.stalls() < MAX_STALLS;
         let error = failure.error();
         peer.route.broke(StreamKind::Snapshot, &error);
         if !resumes {
@@ -122,7 +122,7 @@ async fn send<C: RaftTypeConfig>(
             "the transfer of a snapshot broke; it continues when the peer is reached"
         );
         drop(connection);
-        connection = match again(&peer, within, &mut pause, error).await {
+        connection = match reconnect(&peer, within, &mut pause, error).await {
             Ok(connection) => connection,
             Err(error) => {
                 progress.given_up(&error);
@@ -133,7 +133,7 @@ async fn send<C: RaftTypeConfig>(
 }
 
 /// Connects again after a break. Returns `error`, with which the connection broke, if this takes too long.
-async fn again<C: RaftTypeConfig>(
+async fn reconnect<C: RaftTypeConfig>(
     peer: &Peer<C>,
     within: Duration,
     pause: &mut Duration,
@@ -143,7 +143,7 @@ async fn again<C: RaftTypeConfig>(
         loop {
             sleep(*pause).await;
             *pause = (*pause * 2).min(PAUSE_MAX);
-            match Connection::open(peer, within).await.map_err(Failure::error) {
+            match Connection::open(peer, within).await.map_err(TransferError::error) {
                 Err(error) if !matches!(error, NetworkError::Refused { .. }) => {}
                 result => return result,
             }
@@ -171,13 +171,13 @@ enum Step {
 
 impl<C: RaftTypeConfig> Connection<C> {
     /// Waits for a place, connects, and waits until the peer says whether it can take a snapshot.
-    async fn open(peer: &Peer<C>, within: Duration) -> Result<Self, Failure> {
+    async fn open(peer: &Peer<C>, within: Duration) -> Result<Self, TransferError> {
         let place = peer.route.transfers().place_to_send().await;
         let (outbound, body) = FrameBody::bounded(QUEUED_PIECES);
         let link = timeout(within, peer.route.open(StreamKind::Snapshot, body))
             .await
             .unwrap_or_else(|_| Err(peer.timed_out(within)))
-            .map_err(Failure::Final)?;
+            .map_err(TransferError::Final)?;
         let mut connection = Self { _place: place, peer: peer.clone(), within, link, outbound };
         if connection.link.resumes {
             connection.ready().await?;
@@ -189,9 +189,9 @@ impl<C: RaftTypeConfig> Connection<C> {
     async fn transfer(
         &mut self,
         header: &SnapshotHeaderOf<C>,
-        sent: &mut Sent<'_>,
+        sent: &mut SentPart<'_>,
         progress: &mut Progress,
-    ) -> Result<SnapshotReplyOf<C>, Failure> {
+    ) -> Result<SnapshotReplyOf<C>, TransferError> {
         let length = sent.length();
         if let Step::Answered(frame) = self
             .send_frame(wire::to_frame(self.peer.group, Kind::SnapshotBegin, 0, &(header, length)))
@@ -204,7 +204,7 @@ impl<C: RaftTypeConfig> Connection<C> {
         let chunk_bytes = self.peer.route.options().snapshot_chunk_bytes.clamp(1, MAX_SNAPSHOT_CHUNK_BYTES);
         let chunk_bytes = self.peer.route.transfers().chunk_bytes(chunk_bytes.into());
         // The receiver keeps only whole chunks. If the line breaks before one has arrived, they are too large for it.
-        let chunk_bytes = (chunk_bytes >> sent.vain()).max(1) as usize;
+        let chunk_bytes = (chunk_bytes >> sent.stalls()).max(1) as usize;
         while sent.offset() < length {
             let offset = sent.offset();
             let chunk = sent.read(chunk_bytes).await.map_err(|reason| self.unreadable(reason))?;
@@ -239,7 +239,7 @@ impl<C: RaftTypeConfig> Connection<C> {
     }
 
     /// Waits for the peer to say how much of the snapshot it has.
-    async fn ready(&mut self) -> Result<SnapshotReady, Failure> {
+    async fn ready(&mut self) -> Result<SnapshotReady, TransferError> {
         let frame = timeout(self.within, self.link.reader.next()).await.map_err(|_| self.timed_out())?;
         let frame = self.arrived(frame)?;
         match frame.kind {
@@ -252,7 +252,7 @@ impl<C: RaftTypeConfig> Connection<C> {
     }
 
     /// Continues after the part that the peer has.
-    async fn resume(&mut self, sent: &mut Sent<'_>, ready: SnapshotReady) -> Result<(), Failure> {
+    async fn resume(&mut self, sent: &mut SentPart<'_>, ready: SnapshotReady) -> Result<(), TransferError> {
         if ready.bytes > sent.length() {
             return Err(self.bad(format!("it has {} bytes of {}", ready.bytes, sent.length())));
         }
@@ -275,12 +275,12 @@ impl<C: RaftTypeConfig> Connection<C> {
         Ok(())
     }
 
-    async fn send_frame(&mut self, frame: Bytes) -> Result<Step, Failure> {
+    async fn send_frame(&mut self, frame: Bytes) -> Result<Step, TransferError> {
         self.send(Piece::counted(frame)).await
     }
 
     /// Puts a piece into the queue, as soon as the connection has taken earlier ones.
-    async fn send(&mut self, piece: Piece) -> Result<Step, Failure> {
+    async fn send(&mut self, piece: Piece) -> Result<Step, TransferError> {
         // The piece before this one may be as large as the largest chunk.
         let within = self.within + transfer_time(MAX_SNAPSHOT_CHUNK_BYTES.into());
         let sending = async {
@@ -301,7 +301,7 @@ impl<C: RaftTypeConfig> Connection<C> {
         }
     }
 
-    fn arrived(&self, frame: Result<Option<Frame>, ReadFrameError>) -> Result<Frame, Failure> {
+    fn arrived(&self, frame: Result<Option<Frame>, ReadFrameError>) -> Result<Frame, TransferError> {
         let error = match frame {
             Ok(Some(frame)) => return Ok(frame),
             Ok(None) => {
@@ -309,10 +309,10 @@ impl<C: RaftTypeConfig> Connection<C> {
             }
             Err(error) => NetworkError::unreachable(&self.peer.route.name, &error),
         };
-        Err(Failure::Broken(error))
+        Err(TransferError::Broken(error))
     }
 
-    fn answer(&self, frame: &Frame) -> Result<SnapshotReplyOf<C>, Failure> {
+    fn answer(&self, frame: &Frame) -> Result<SnapshotReplyOf<C>, TransferError> {
         match frame.kind {
             Kind::SnapshotReply => {
                 let reply: SnapshotReplyOf<C> =
@@ -327,23 +327,23 @@ impl<C: RaftTypeConfig> Connection<C> {
                 let error: WireError = wire::from_frame(frame).map_err(|e| self.bad(e.to_string()))?;
                 let busy = error == WireError::Overloaded;
                 let error = error.into_network_error(&self.peer.route.name, &self.peer.route.counters);
-                Err(if busy { Failure::Busy(error) } else { Failure::Final(error) })
+                Err(if busy { TransferError::Busy(error) } else { TransferError::Final(error) })
             }
             other => Err(self.bad(format!("a snapshot was answered by a {other:?}"))),
         }
     }
 
     /// The peer has sent something that it must not send.
-    fn bad(&self, reason: String) -> Failure {
+    fn bad(&self, reason: String) -> TransferError {
         tracing::warn!(target = self.peer.route.name, reason, "the snapshot's stream ends");
-        Failure::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
+        TransferError::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
     }
 
-    fn unreadable(&self, reason: String) -> Failure {
-        Failure::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
+    fn unreadable(&self, reason: String) -> TransferError {
+        TransferError::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
     }
 
-    fn timed_out(&self) -> Failure {
-        Failure::Broken(self.peer.timed_out(self.within))
+    fn timed_out(&self) -> TransferError {
+        TransferError::Broken(self.peer.timed_out(self.within))
     }
 }

@@ -11,20 +11,20 @@ use crate::body::FrameBody;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of an answer of this crate, or of the application.
-pub(super) type AnyBody = Either<FrameBody, UnsyncBoxBody<Bytes, Failed>>;
-pub(super) type Answered = Result<Response<AnyBody>, Failed>;
+pub(super) type AnyBody = Either<FrameBody, UnsyncBoxBody<Bytes, HandlerError>>;
+pub(super) type Answered = Result<Response<AnyBody>, HandlerError>;
 
 /// Any error of a handler. With a bare [`BoxError`], the compiler cannot prove that a connection is `Send`.
-pub(super) struct Failed(BoxError);
+pub(super) struct HandlerError(BoxError);
 
-impl Failed {
+impl HandlerError {
     pub(super) fn of(error: impl Into<BoxError>) -> Self {
         Self(error.into())
     }
 }
 
-impl From<Failed> for BoxError {
-    fn from(failed: Failed) -> Self {
+impl From<HandlerError> for BoxError {
+    fn from(failed: HandlerError) -> Self {
         failed.0
     }
 }

@@ -24,7 +24,7 @@ use super::executor::one_task::OneTask;
 use super::origin::Origin;
 use super::places::ConnectionPlace;
 use super::routing;
-use super::shared::{Node, Phase, reached};
+use super::shared::{Phase, SharedServer, reached};
 use super::visitor::Visitor;
 use crate::options::{HTTP2_FRAME_BYTES, ServerLimits};
 use crate::role::Role;
@@ -48,7 +48,7 @@ type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Answered> + S
 pub(super) async fn run<C, S, B>(
     stream: TcpStream,
     address_serves: Role,
-    node: Arc<Node<C>>,
+    node: Arc<SharedServer<C>>,
     app: S,
     busy: mpsc::Sender<()>,
     place: Arc<ConnectionPlace>,
@@ -127,10 +127,10 @@ async fn serve(
     });
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let patience = tokio::time::sleep(limits.header_timeout);
+    let first_request_due = tokio::time::sleep(limits.header_timeout);
     let (draining, cut) = (reached(phase.clone(), Phase::Draining), reached(phase, Phase::Cut));
-    tokio::pin!(patience, draining, cut);
-    let (mut told, mut checked) = (false, false);
+    tokio::pin!(first_request_due, draining, cut);
+    let (mut is_closing, mut checked) = (false, false);
     loop {
         tokio::select! {
             biased;
@@ -145,15 +145,15 @@ async fn serve(
                 tracing::debug!(%remote, "a connection without a request was closed to make room for another");
                 return;
             }
-            () = origin.refused.notified(), if !told => {
-                told = true;
+            () = origin.refused.notified(), if !is_closing => {
+                is_closing = true;
                 connection.as_mut().graceful_shutdown();
             }
-            () = &mut draining, if !told => {
-                told = true;
+            () = &mut draining, if !is_closing => {
+                is_closing = true;
                 connection.as_mut().graceful_shutdown();
             }
-            () = &mut patience, if !checked => {
+            () = &mut first_request_due, if !checked => {
                 checked = true;
                 if !used.load(Ordering::Relaxed) {
                     tracing::debug!(%remote, "a connection without a request was closed");
@@ -169,7 +169,7 @@ async fn accept<C: RaftTypeConfig>(
     tls: &Tls,
     stream: TcpStream,
     remote: SocketAddr,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     place: &ConnectionPlace,
 ) -> Option<Connection> {
     let accepted = tokio::select! {

@@ -14,7 +14,7 @@ use openraft_engine::ClusterVersion;
 use tokio::sync::Notify;
 
 use super::origin::Origin;
-use super::shared::Node;
+use super::shared::SharedServer;
 use crate::body::FrameBody;
 use crate::options::MAX_SMALL_FRAME_BYTES;
 use crate::role::Role;
@@ -25,7 +25,7 @@ use crate::wire::{
 };
 
 /// The body of an answer, or the status and the text of an error.
-type Answer = Result<FrameBody, (StatusCode, String)>;
+type PeerAnswer = Result<FrameBody, (StatusCode, String)>;
 
 const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
 const SENDS_NONE: &str = "it has a network of its application, which does not send the token";
@@ -87,7 +87,7 @@ impl Guard {
     }
 
     /// Waits until a stream that was opened with these headers would be refused, and returns the reason.
-    pub(super) async fn until_refused(&self, lane: StreamKind, headers: &HeaderMap) -> String {
+    pub(super) async fn until_refused(&self, kind: StreamKind, headers: &HeaderMap) -> String {
         loop {
             // Both are taken before the check, so that no change is missed.
             let demanded = self.now_demanded.notified();
@@ -95,7 +95,7 @@ impl Guard {
                 Some(tokens) => tokens.changed().left_future(),
                 None => future::pending().right_future(),
             };
-            if let Err(reason) = self.judge(lane.path(), headers) {
+            if let Err(reason) = self.judge(kind.path(), headers) {
                 return reason;
             }
             tokio::select! {
@@ -110,10 +110,10 @@ impl Guard {
 /// Refuses a request, in the form that nodes of all releases expect on its path.
 pub(super) async fn refuse<C: RaftTypeConfig>(
     request: Request<Incoming>,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
     reason: String,
-) -> Answer {
+) -> PeerAnswer {
     node.refusals.log(&origin.remote.ip().to_string(), &reason);
     if StreamKind::from_path(request.uri().path()).is_some() {
         let refused = HelloReply::<C::NodeId>::Refused { reason, lasting: true };
@@ -133,7 +133,7 @@ pub(super) async fn refuse<C: RaftTypeConfig>(
 }
 
 /// Answers a node that asks whether this one sends the same token as it does. If so, the answer is this node's replica.
-pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &Node<C>) -> Answer {
+pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &SharedServer<C>) -> PeerAnswer {
     let refused = |reason: &str| Err((StatusCode::FORBIDDEN, reason.to_owned()));
     let guard = node.raft.guard();
     match guard.tokens.get() {

@@ -21,7 +21,7 @@ use crate::transfers::{KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::snapshot_content::SnapshotContent;
 
 /// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
-const LEAVING: Duration = Duration::from_secs(5);
+const END_WITHIN: Duration = Duration::from_secs(5);
 
 /// The snapshots that this node is receiving.
 pub(crate) struct Intake<C: RaftTypeConfig> {
@@ -35,7 +35,7 @@ struct IntakeState<C: RaftTypeConfig> {
     /// The transfer under way, by group.
     current: LiteMap<u64, Current<C>>,
     /// What is kept, by group.
-    kept: LiteMap<u64, Kept<C>>,
+    kept: LiteMap<u64, KeptPart<C>>,
 }
 
 /// A transfer under way.
@@ -51,15 +51,15 @@ struct Current<C: RaftTypeConfig> {
     ended: watch::Receiver<()>,
 }
 
-struct Kept<C: RaftTypeConfig> {
+struct KeptPart<C: RaftTypeConfig> {
     /// The number of the transfer that has left this.
     number: u64,
-    arrived: Arrived<C>,
+    arrived: ReceivedPart<C>,
     _bytes: KeptBytes,
 }
 
 /// The part of a snapshot that has arrived.
-pub(super) struct Arrived<C: RaftTypeConfig> {
+pub(super) struct ReceivedPart<C: RaftTypeConfig> {
     from: ReplicaOf<C>,
     meta: SnapshotMetaOf<C>,
     pub(super) content: SnapshotContent,
@@ -67,7 +67,7 @@ pub(super) struct Arrived<C: RaftTypeConfig> {
     pub(super) sink: Box<dyn SnapshotSink>,
 }
 
-impl<C: RaftTypeConfig> Arrived<C> {
+impl<C: RaftTypeConfig> ReceivedPart<C> {
     /// Gives the transfer up for this reason.
     pub(super) async fn delete(self, reason: &(dyn fmt::Display + Sync)) {
         self.progress.given_up(reason);
@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig> Arrived<C> {
 }
 
 /// The right to receive a snapshot for a group, until this is dropped.
-pub(super) struct Turn<C: RaftTypeConfig> {
+pub(super) struct Transfer<C: RaftTypeConfig> {
     group: u64,
     number: u64,
     state: Arc<Mutex<IntakeState<C>>>,
@@ -85,7 +85,7 @@ pub(super) struct Turn<C: RaftTypeConfig> {
     _ends: watch::Sender<()>,
 }
 
-impl<C: RaftTypeConfig> Turn<C> {
+impl<C: RaftTypeConfig> Transfer<C> {
     /// Everything has arrived. From now on, no other transfer takes the place of this one.
     pub(super) fn installs(&self) {
         if let Some(current) = lock(&self.state).current.get_mut(&self.group) {
@@ -94,7 +94,7 @@ impl<C: RaftTypeConfig> Turn<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Turn<C> {
+impl<C: RaftTypeConfig> Drop for Transfer<C> {
     fn drop(&mut self) {
         lock(&self.state).current.remove(&self.group);
     }
@@ -116,21 +116,21 @@ impl<C: RaftTypeConfig> Intake<C> {
     ///
     /// # Errors
     /// If the transfer under way comes from a later leader, is being installed, or does not end soon.
-    pub(super) async fn begin(&self, group: u64, vote: VoteOf<C>) -> Result<Turn<C>, ServerError> {
+    pub(super) async fn begin(&self, group: u64, vote: VoteOf<C>) -> Result<Transfer<C>, ServerError> {
         let refused = |reason: &str| ServerError::Refused(reason.to_owned());
-        let deadline = Instant::now() + LEAVING;
+        let deadline = Instant::now() + END_WITHIN;
         loop {
             let mut before = {
                 let state = &mut *lock(&self.state);
                 match state.current.entry(group) {
-                    Entry::Occupied(place) => place.into_mut().make_way(vote).map_err(refused)?,
+                    Entry::Occupied(place) => place.into_mut().preempt(vote).map_err(refused)?,
                     Entry::Vacant(place) => {
                         let (stop, stopped) = oneshot::channel();
                         let (ends, ended) = watch::channel(());
                         place.insert(Current { vote, installs: false, keeps: true, stop: Some(stop), ended });
                         state.begun += 1;
                         let (number, state) = (state.begun, self.state.clone());
-                        return Ok(Turn { group, number, state, stopped, _ends: ends });
+                        return Ok(Transfer { group, number, state, stopped, _ends: ends });
                     }
                 }
             };
@@ -147,13 +147,13 @@ impl<C: RaftTypeConfig> Intake<C> {
     /// If `core` opens no sink.
     pub(super) async fn arrived(
         &self,
-        turn: &Turn<C>,
+        transfer: &Transfer<C>,
         core: &dyn RaftServer<C>,
         header: &SnapshotHeaderOf<C>,
         length: u64,
-    ) -> Result<Arrived<C>, ServerError> {
-        let kept = lock(&self.state).kept.remove(&turn.group);
-        if let Some(Kept { arrived, .. }) = kept {
+    ) -> Result<ReceivedPart<C>, ServerError> {
+        let kept = lock(&self.state).kept.remove(&transfer.group);
+        if let Some(KeptPart { arrived, .. }) = kept {
             if arrived.from == header.from
                 && arrived.meta == header.meta
                 && arrived.content.length() == length
@@ -164,27 +164,27 @@ impl<C: RaftTypeConfig> Intake<C> {
         }
         let sink = core.begin_snapshot(header.clone()).await?;
         let id = &header.meta.snapshot_id;
-        let progress = self.transfers.begin(header.from.node_id, turn.group, false, id, length);
+        let progress = self.transfers.begin(header.from.node_id, transfer.group, false, id, length);
         let content = SnapshotContent::new(length);
-        Ok(Arrived { from: header.from, meta: header.meta.clone(), content, progress, sink })
+        Ok(ReceivedPart { from: header.from, meta: header.meta.clone(), content, progress, sink })
     }
 
     /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if the sender
     /// cannot resume, or if the group was removed.
-    pub(super) async fn keep(&self, turn: &Turn<C>, arrived: Arrived<C>, resumes: bool) {
+    pub(super) async fn keep(&self, transfer: &Transfer<C>, arrived: ReceivedPart<C>, resumes: bool) {
         let limits = self.transfers.limits();
         let written = arrived.content.written();
         let wanted = resumes && written > 0 && !limits.resume_within.is_zero();
         let bytes = wanted.then(|| self.transfers.keep(written)).flatten();
         let rest = match bytes {
-            Some(bytes) => lock(&self.state).keep(turn, arrived, bytes),
+            Some(bytes) => lock(&self.state).keep(transfer, arrived, bytes),
             None => Some(arrived),
         };
         match rest {
             Some(arrived) => arrived.delete(&"its connection broke").await,
             None => {
                 let state = Arc::downgrade(&self.state);
-                crate::spawn(delete_later(state, (turn.group, turn.number), limits.resume_within));
+                crate::spawn(delete_later(state, (transfer.group, transfer.number), limits.resume_within));
             }
         }
     }
@@ -198,7 +198,7 @@ impl<C: RaftTypeConfig> Intake<C> {
             }
             state.kept.remove(&group)
         };
-        if let Some(Kept { arrived, .. }) = kept {
+        if let Some(KeptPart { arrived, .. }) = kept {
             arrived.progress.given_up(&"this node no longer has the group");
         }
     }
@@ -210,7 +210,7 @@ impl<C: RaftTypeConfig> Intake<C> {
             state.current.iter_mut().for_each(|(_, current)| current.keeps = false);
             std::mem::take(&mut state.kept)
         };
-        for (_, Kept { arrived, .. }) in kept {
+        for (_, KeptPart { arrived, .. }) in kept {
             arrived.delete(&"this node stops").await;
         }
     }
@@ -221,7 +221,7 @@ impl<C: RaftTypeConfig> Current<C> {
     ///
     /// # Errors
     /// Why the other one cannot begin.
-    fn make_way(&mut self, vote: VoteOf<C>) -> Result<watch::Receiver<()>, &'static str> {
+    fn preempt(&mut self, vote: VoteOf<C>) -> Result<watch::Receiver<()>, &'static str> {
         if self.vote > vote {
             return Err("a later leader sends a snapshot");
         }
@@ -234,13 +234,18 @@ impl<C: RaftTypeConfig> Current<C> {
 }
 
 impl<C: RaftTypeConfig> IntakeState<C> {
-    /// Keeps what has arrived in this turn. Returns it if it may not be kept.
-    fn keep(&mut self, turn: &Turn<C>, arrived: Arrived<C>, bytes: KeptBytes) -> Option<Arrived<C>> {
-        if !self.current.get(&turn.group).is_some_and(|current| current.keeps) {
+    /// Keeps what has arrived in this transfer. Returns it if it may not be kept.
+    fn keep(
+        &mut self,
+        transfer: &Transfer<C>,
+        arrived: ReceivedPart<C>,
+        bytes: KeptBytes,
+    ) -> Option<ReceivedPart<C>> {
+        if !self.current.get(&transfer.group).is_some_and(|current| current.keeps) {
             return Some(arrived);
         }
         arrived.progress.broke();
-        self.kept.insert(turn.group, Kept { number: turn.number, arrived, _bytes: bytes });
+        self.kept.insert(transfer.group, KeptPart { number: transfer.number, arrived, _bytes: bytes });
         None
     }
 }

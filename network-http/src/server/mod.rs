@@ -49,7 +49,7 @@ use crate::tls::Tls;
 pub use cores::RaftSlot;
 pub use listeners::Listeners;
 use places::Places;
-use shared::{Node, Phase};
+use shared::{Phase, SharedServer};
 pub use visitor::Visitor;
 
 /// The parts that a server needs.
@@ -136,7 +136,7 @@ pub async fn serve_on<C, S, B>(
     let _keeps_loaded = tls.clone().map(|tls| OwnedTask::spawn(tls.keep_loaded()));
     let _keeps_tokens =
         raft.guard().tokens.get().map(|tokens| OwnedTask::spawn(tokens.clone().keep_loaded()));
-    let node = Arc::new(Node {
+    let node = Arc::new(SharedServer {
         identity,
         raft,
         formation,

@@ -16,13 +16,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::origin::Origin;
-use super::shared::Node;
+use super::shared::SharedServer;
 use super::{guard, stream};
 use crate::body::FrameBody;
 use crate::options::MAX_SMALL_FRAME_BYTES;
-use crate::wire::addressing::Named;
+use crate::wire::addressing::NodeName;
 use crate::wire::handshake::{self, Refusal};
-use crate::wire::repair::{self, Answer, RepairRequest, Wanted};
+use crate::wire::repair::{self, RepairAnswer, RepairRequest, Wanted};
 use crate::wire::{
     self, FORM_PATH, GROUP_PATH, JOIN_PATH, KNOWN_VERSION_HEADER, REPAIR_PATH, RESUME_HEADER, StreamKind,
     TOKEN_PATH, VERSION_HEADER, WIRE_VERSION,
@@ -31,7 +31,7 @@ use crate::wire::{
 /// Answers a request that only other nodes send.
 pub(super) async fn serve_peer<C: RaftTypeConfig>(
     request: Request<Incoming>,
-    node: Arc<Node<C>>,
+    node: Arc<SharedServer<C>>,
     origin: Arc<Origin>,
 ) -> http::Result<Response<FrameBody>> {
     let resumes = request.headers().contains_key(RESUME_HEADER);
@@ -44,8 +44,8 @@ pub(super) async fn serve_peer<C: RaftTypeConfig>(
         guard::refuse(request, &node, &origin, reason).await
     } else if request.uri().path() == TOKEN_PATH {
         guard::compare(request.headers(), &node)
-    } else if let Some(lane) = StreamKind::from_path(request.uri().path()) {
-        Ok(stream::open(lane, request, node, origin))
+    } else if let Some(kind) = StreamKind::from_path(request.uri().path()) {
+        Ok(stream::open(kind, request, node, origin))
     } else if request.uri().path() == FORM_PATH {
         let request: Result<FormRequest<C::NodeId>, _> = read(request.into_body(), &node, "form").await;
         match request {
@@ -78,22 +78,22 @@ pub(super) async fn serve_peer<C: RaftTypeConfig>(
             Err(error) => Err(error),
         }
     } else if request.uri().path() == GROUP_PATH {
-        let (known, meant) = (wire::known_version(request.headers()), Named::read(request.headers()));
+        let (known, meant) = (wire::known_version(request.headers()), NodeName::read(request.headers()));
         let request: Result<GroupRequest<C::NodeId, C::Node>, _> =
             read(request.into_body(), &node, "change").await;
         match request {
             Ok(request) => {
                 let me = node.identity.identity();
-                let verdict = meant.as_ref().map_or(Ok(()), |meant| meant.judge(&Named::of(&me)));
+                let verdict = meant.as_ref().map_or(Ok(()), |meant| meant.judge(&NodeName::of(&me)));
                 match verdict {
-                    // The address is a mistake, and no node that moves will mend it. The node that asks may give up.
+                    // Another cluster name is a lasting mistake in the address, so the node that asks may give up.
                     Err(_) if request.cluster_name != me.cluster_name => {
                         let reason = handshake::other_name(&me.cluster_name, &request.cluster_name);
                         Ok(answer(&GroupReply::<C::Node>::Refused { reason }))
                     }
                     Err(reason) => Err((StatusCode::MISDIRECTED_REQUEST, reason)),
                     Ok(()) => {
-                        answered_by = Some(Named::of(&me));
+                        answered_by = Some(NodeName::of(&me));
                         let reply = about_group(&node, &origin, known, request).await;
                         Ok(answer(&if meant.is_some() { reply } else { reply.for_release_0_2() }))
                     }
@@ -105,7 +105,7 @@ pub(super) async fn serve_peer<C: RaftTypeConfig>(
         let known = wire::known_version(request.headers());
         let wanted: Result<RepairRequest<C::NodeId>, _> = read(request.into_body(), &node, "repair").await;
         match wanted {
-            Ok(wanted) => Ok(FrameBody::fixed(help(&node, &origin, known, wanted).await)),
+            Ok(wanted) => Ok(FrameBody::fixed(answer_repair(&node, &origin, known, wanted).await)),
             Err(error) => Err(error),
         }
     } else {
@@ -130,7 +130,7 @@ pub(super) async fn serve_peer<C: RaftTypeConfig>(
 
 /// The answer to a question about a group that is meant for this node.
 async fn about_group<C: RaftTypeConfig>(
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
     known: ClusterVersion,
     request: GroupRequest<C::NodeId, C::Node>,
@@ -146,8 +146,8 @@ async fn about_group<C: RaftTypeConfig>(
 }
 
 /// The answer to a node that asks for what is damaged on its disk. It must be a peer, as if it had opened a stream.
-async fn help<C: RaftTypeConfig>(
-    node: &Node<C>,
+async fn answer_repair<C: RaftTypeConfig>(
+    node: &SharedServer<C>,
     origin: &Origin,
     known: ClusterVersion,
     RepairRequest { hello, group, wanted }: RepairRequest<C::NodeId>,
@@ -170,9 +170,9 @@ async fn help<C: RaftTypeConfig>(
         (Ok(_), None) => Err(ServerError::Stopped(format!("it has no replica of the group {group} yet"))),
     };
     repair::encode_answer::<C>(match (core, wanted) {
-        (Err(error), _) => Answer::Entries(Err(error)),
-        (Ok(core), Wanted::Entries(request)) => Answer::Entries(core.read_log(request).await),
-        (Ok(core), Wanted::Snapshot(request)) => Answer::Snapshot(core.read_snapshot(request).await),
+        (Err(error), _) => RepairAnswer::Entries(Err(error)),
+        (Ok(core), Wanted::Entries(request)) => RepairAnswer::Entries(core.read_log(request).await),
+        (Ok(core), Wanted::Snapshot(request)) => RepairAnswer::Snapshot(core.read_snapshot(request).await),
     })
 }
 
@@ -190,7 +190,7 @@ fn other_version(request: &Request<Incoming>) -> Option<String> {
 /// Reads the plain request of a node that wants to form, to join or to change the groups of (`what`) a cluster.
 async fn read<C: RaftTypeConfig, Q: DeserializeOwned>(
     body: Incoming,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     what: &str,
 ) -> Result<Q, (StatusCode, String)> {
     let bad = |words: String| (StatusCode::BAD_REQUEST, words);

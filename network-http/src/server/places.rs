@@ -116,7 +116,7 @@ impl Places {
     /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
     fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
         let mut newcomers = lock(&self.newcomers);
-        // Who cannot be a peer displaces one that may be only if there are more of them than peers need.
+        // A connection at an address for clients displaces a possible peer only if more of those wait than peers need.
         let may_displace = address_serves == Role::Node || newcomers.among_peers.len() > self.kept;
         let oldest = match newcomers.elsewhere.pop_first() {
             None if may_displace => newcomers.among_peers.pop_first(),

@@ -7,9 +7,9 @@ use http_body_util::{BodyExt, Either, Limited};
 use hyper::body::Incoming;
 use openraft_adapters::RaftTypeConfig;
 
-use super::answer::{Answered, AnyBody, Failed};
+use super::answer::{Answered, AnyBody, HandlerError};
 use super::origin::Origin;
-use super::shared::Node;
+use super::shared::SharedServer;
 use crate::body::FrameBody;
 use crate::options::MAX_SMALL_FRAME_BYTES;
 use crate::tls::REQUIRES_TLS_HEADER;
@@ -19,7 +19,7 @@ use crate::wire::{self, HelloReply, StreamKind, VERSION_HEADER, WIRE_VERSION};
 /// Answers a client that is not served, and ends its connection.
 pub(super) async fn turn_away<C: RaftTypeConfig>(
     request: Request<Incoming>,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
     mut response: Response<FrameBody>,
 ) -> Response<AnyBody> {
@@ -35,7 +35,7 @@ pub(super) async fn turn_away<C: RaftTypeConfig>(
 /// done.
 pub(super) async fn refuse<C: RaftTypeConfig>(
     request: Request<Incoming>,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
     reason: &str,
 ) -> Answered {
@@ -54,7 +54,7 @@ pub(super) async fn refuse<C: RaftTypeConfig>(
     }
     let response =
         response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
-    Ok(turn_away(request, node, origin, response.map_err(Failed::of)?).await)
+    Ok(turn_away(request, node, origin, response.map_err(HandlerError::of)?).await)
 }
 
 /// The answer to a client for which there is no connection left. It has the form of all errors of `openraft-node`, so that

@@ -11,9 +11,9 @@ use hyper::body::{Body, Incoming};
 use openraft_adapters::RaftTypeConfig;
 use tower_service::Service;
 
-use super::answer::{Answered, BoxError, Failed};
+use super::answer::{Answered, BoxError, HandlerError};
 use super::origin::Origin;
-use super::shared::Node;
+use super::shared::SharedServer;
 use super::{peer_requests, refusal};
 use crate::role::Role;
 use crate::wire::KNOWN_VERSION_HEADER;
@@ -28,7 +28,7 @@ const FROM_A_PAGE: &str = "only nodes use this path, and this request comes from
 
 pub(super) async fn handle<C, S, B>(
     mut request: Request<Incoming>,
-    node: Arc<Node<C>>,
+    node: Arc<SharedServer<C>>,
     mut app: S,
     origin: Arc<Origin>,
 ) -> Answered
@@ -64,24 +64,24 @@ where
         // In a box, because every request of a client would otherwise allocate and copy this large future too.
         return Ok(Box::pin(peer_requests::serve_peer(request, node, origin))
             .await
-            .map_err(Failed::of)?
+            .map_err(HandlerError::of)?
             .map(Either::Left));
     }
-    // Who has no role keeps no place: the connection ends after this request, or earlier if another one needs room.
+    // A connection without a role gets no place: it ends after this request, or earlier if another one needs room.
     let role = visitor.role_with_token(node.raft.guard().tokens.get(), request.headers());
     let stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
         origin.place.is_for_peer();
     } else if stays && !origin.place.is_for_client() {
-        let response = refusal::full(origin.place.max()).map_err(Failed::of)?;
+        let response = refusal::full(origin.place.max()).map_err(HandlerError::of)?;
         return Ok(Box::pin(refusal::turn_away(request, &node, &origin, response)).await);
     }
     let version = request.version();
     request.extensions_mut().insert(visitor.clone());
-    poll_fn(|cx| app.poll_ready(cx)).await.map_err(Failed::of)?;
-    let mut response = app.call(request).await.map_err(Failed::of)?;
+    poll_fn(|cx| app.poll_ready(cx)).await.map_err(HandlerError::of)?;
+    let mut response = app.call(request).await.map_err(HandlerError::of)?;
     if !stays {
         origin.end_after(version, &mut response);
     }
-    Ok(response.map(|body| Either::Right(body.map_err(Failed::of).boxed_unsync())))
+    Ok(response.map(|body| Either::Right(body.map_err(HandlerError::of).boxed_unsync())))
 }

@@ -27,7 +27,7 @@ pub(super) async fn reached(mut phase: watch::Receiver<Phase>, at_least: Phase) 
 }
 
 /// The values that all connections share.
-pub(super) struct Node<C: RaftTypeConfig> {
+pub(super) struct SharedServer<C: RaftTypeConfig> {
     pub(super) identity: Arc<dyn IdentityStore<C>>,
     pub(super) raft: RaftSlot<C>,
     pub(super) formation: Arc<dyn FormationServer<C>>,

@@ -13,10 +13,10 @@ use crate::tokens::TokenSet;
 /// The other end of a connection. Each request that the server passes to the application has it among its extensions. It displays
 /// as words for a log: the name in its certificate, and its address.
 #[derive(Clone, Debug)]
-pub struct Visitor(Arc<Seen>);
+pub struct Visitor(Arc<VisitorState>);
 
 #[derive(Debug)]
-struct Seen {
+struct VisitorState {
     remote: SocketAddr,
     address_serves: Role,
     certified: Option<Certified>,
@@ -31,7 +31,7 @@ impl Visitor {
         requires_certificate: bool,
     ) -> Self {
         let lacks_certificate = requires_certificate && certified.is_none();
-        Self(Arc::new(Seen { remote, address_serves, certified, lacks_certificate }))
+        Self(Arc::new(VisitorState { remote, address_serves, certified, lacks_certificate }))
     }
 
     /// The highest role that both its certificate and the address at which it came allow. A certificate limits it only with

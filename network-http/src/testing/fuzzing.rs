@@ -269,8 +269,8 @@ fn repair_answer(body: &[u8]) -> Result<Vec<u8>, String> {
         WireError::Refused(reason) => ServerError::Refused(reason),
     };
     let answer = match repair::decode_entries::<Types>(&body) {
-        Ok(answer) => repair::Answer::Entries(answer.map_err(error)),
-        Err(_) => repair::Answer::Snapshot(repair::decode_snapshot::<Types>(&body)?.map_err(error)),
+        Ok(answer) => repair::RepairAnswer::Entries(answer.map_err(error)),
+        Err(_) => repair::RepairAnswer::Snapshot(repair::decode_snapshot::<Types>(&body)?.map_err(error)),
     };
     Ok(repair::encode_answer(answer).to_vec())
 }
@@ -315,10 +315,10 @@ fn admission_seeds() -> Vec<Vec<u8>> {
         body(4, codec::encode_value(&about_group)),
         body(5, codec::encode_value(&GroupReply::AskLeader { node: BasicNode::new("10.0.0.5:7000") })),
         body(6, codec::encode_value(&RepairRequest { hello, group: 7, wanted: Wanted::Entries(request) })),
-        answer(repair::Answer::Entries(Ok(part))),
-        answer(repair::Answer::Entries(Ok(LogPart::Purged))),
-        answer(repair::Answer::Snapshot(Ok(Some(snapshot)))),
-        answer(repair::Answer::Entries(Err(ServerError::Stopped("the disk is full".to_owned())))),
+        answer(repair::RepairAnswer::Entries(Ok(part))),
+        answer(repair::RepairAnswer::Entries(Ok(LogPart::Purged))),
+        answer(repair::RepairAnswer::Snapshot(Ok(Some(snapshot)))),
+        answer(repair::RepairAnswer::Entries(Err(ServerError::Stopped("the disk is full".to_owned())))),
     ]
 }
 

@@ -251,7 +251,7 @@ fn frames() -> Vec<Golden> {
 }
 
 fn bodies() -> Vec<Golden> {
-    type Answer = JoinReply<BasicNode>;
+    type Reply = JoinReply<BasicNode>;
     let (cluster_name, cluster_id) = ("shop".to_owned(), ClusterId(0xfeed << 100));
     let known: BTreeMap<u64, StoreId> = (1..3).map(|id| (id, replica(id).store_id)).collect();
     let form = FormRequest { from: replica(1), to: 2u64, cluster_name: cluster_name.clone(), cluster_id };
@@ -268,10 +268,10 @@ fn bodies() -> Vec<Golden> {
         body("form reply: recorded", FormReply::Recorded { from: replica(2), known }),
         body("form reply: refused", not_formed),
         body("join request", join),
-        body("join reply: admitted", Answer::Admitted { cluster_id }),
-        body("join reply: ask leader", Answer::AskLeader { node: BasicNode::new("10.0.0.1:7000") }),
-        body("join reply: not now", Answer::NotNow { reason: "an election".to_owned() }),
-        body("join reply: refused", Answer::Refused { reason: "another store".to_owned() }),
+        body("join reply: admitted", Reply::Admitted { cluster_id }),
+        body("join reply: ask leader", Reply::AskLeader { node: BasicNode::new("10.0.0.1:7000") }),
+        body("join reply: not now", Reply::NotNow { reason: "an election".to_owned() }),
+        body("join reply: refused", Reply::Refused { reason: "another store".to_owned() }),
     ]
 }
 

@@ -22,7 +22,7 @@ pub(super) enum Demand {
     /// The CA has signed it for this side, and it is valid now.
     Signed(Side),
     /// It has this name.
-    Named(ServerName<'static>),
+    NodeName(ServerName<'static>),
 }
 
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl Credentials {
     pub(super) fn meet(&self, demand: &Demand, files: &TlsFiles, now: UnixTime) -> Result<(), TlsError> {
         let verdict = match demand {
             Demand::Signed(side) => self.authorities.verify(&self.chain, *side, now),
-            Demand::Named(name) => {
+            Demand::NodeName(name) => {
                 ParsedCertificate::try_from(&self.chain[0]).and_then(|own| verify_server_name(&own, name))
             }
         };
@@ -80,7 +80,7 @@ impl Credentials {
                 ) if own_is_valid => {
                     refusal(files, &format!("comes with an intermediate certificate that {fault}"))
                 }
-                _ if matches!(demand, Demand::Named(_)) => refusal(files, &fault),
+                _ if matches!(demand, Demand::NodeName(_)) => refusal(files, &fault),
                 _ => refusal(files, &format!("{fault}; the CA is in {ca}")),
             }
         })

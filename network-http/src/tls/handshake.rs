@@ -23,7 +23,7 @@ use super::{Connection, HTTP2, Tls, TlsMode, explain};
 const HANDSHAKE: u8 = 0x16;
 
 /// How long a client may take to read why it was refused, and how many bytes it may have sent until then.
-const LAST_WORDS: (Duration, u64) = (Duration::from_secs(1), 64 * 1024);
+const LINGER: (Duration, u64) = (Duration::from_secs(1), 64 * 1024);
 
 /// A client that was refused, and does not know it yet.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Rejected {
     /// Closes the connection when the client has closed it, or after a moment. With TLS 1.3, a client may send a request
     /// before its certificate is checked. If that is unread when the connection closes, the client does not learn why.
     pub(crate) async fn close(mut self) {
-        let (within, bytes) = LAST_WORDS;
+        let (within, bytes) = LINGER;
         let rest = async {
             self.stream.shutdown().await?;
             tokio::io::copy(&mut self.stream.take(bytes), &mut tokio::io::sink()).await

@@ -96,14 +96,14 @@ pub struct TlsError(String);
 /// ```
 #[derive(Clone)]
 pub struct Tls {
-    loaded: Arc<Loaded>,
+    loaded: Arc<SharedTls>,
     mode: TlsMode,
     names: Names,
     /// The paths that a server answers without a certificate.
     probes: Arc<[String]>,
 }
 
-struct Loaded {
+struct SharedTls {
     files: TlsFiles,
     in_use: Mutex<Arc<Credentials>>,
     renewal: Mutex<Renewal>,
@@ -133,7 +133,7 @@ impl Tls {
     }
 
     fn of(files: TlsFiles, credentials: Credentials) -> Self {
-        let loaded = Arc::new(Loaded {
+        let loaded = Arc::new(SharedTls {
             files,
             in_use: Mutex::new(Arc::new(credentials)),
             renewal: Mutex::default(),

@@ -8,10 +8,10 @@ use crate::lock;
 
 /// The connections of a server that are in plain text.
 #[derive(Debug, Default)]
-pub(super) struct PlainText(Mutex<Seen>);
+pub(super) struct PlainText(Mutex<PlainTextUse>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct PlainTextUse {
     open: usize,
     /// Where the newest came from, if there was one since the last look.
     newest: Option<IpAddr>,

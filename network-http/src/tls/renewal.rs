@@ -37,7 +37,7 @@ impl Tls {
     pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
         let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
         let names = handshake::server_name(address).ok().into_iter().chain(bound);
-        self.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::Named)));
+        self.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::NodeName)));
     }
 
     /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the others may reach

@@ -29,9 +29,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 ///
 /// Without TLS it is sent in plain text: whoever can read the network can read the token.
 #[derive(Clone)]
-pub struct TokenSet(Arc<Loaded>);
+pub struct TokenSet(Arc<SharedTokens>);
 
-struct Loaded {
+struct SharedTokens {
     file: PathBuf,
     /// There is at least one. The first is sent.
     lines: RwLock<Vec<Line>>,
@@ -77,7 +77,7 @@ impl TokenSet {
     pub fn open(file: &Path) -> io::Result<Self> {
         let file = file.to_owned();
         let lines = RwLock::new(file::read(&file).map_err(io::Error::other)?);
-        Ok(Self(Arc::new(Loaded { file, lines, refused: Mutex::default(), changed: Notify::new() })))
+        Ok(Self(Arc::new(SharedTokens { file, lines, refused: Mutex::default(), changed: Notify::new() })))
     }
 
     /// The value of the header `Authorization` that sends the first token.
@@ -105,7 +105,7 @@ impl TokenSet {
     /// Reads the file again, and logs what has come of it. If it cannot be used, the present tokens stay. A running server does
     /// this every ten seconds.
     pub fn reload(&self) {
-        let Loaded { file, lines, refused, changed } = &*self.0;
+        let SharedTokens { file, lines, refused, changed } = &*self.0;
         let mut refused = lock(refused);
         // A pipe is empty by now, or waits for a writer that never comes.
         if file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {

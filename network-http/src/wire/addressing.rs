@@ -18,12 +18,12 @@ const NO_CLUSTER: &str = "none";
 
 /// A node of a cluster, as the headers name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct NodeName {
     cluster: HeaderValue,
     node: Option<HeaderValue>,
 }
 
-impl Named {
+impl NodeName {
     /// The node `node_id` of the cluster, or any node of it.
     pub(crate) fn new<NID: NodeId>(cluster_id: Option<ClusterId>, node_id: Option<NID>) -> Self {
         let value = |text: String| HeaderValue::try_from(text).expect("letters and digits are a header");
@@ -76,10 +76,10 @@ impl Named {
 mod tests {
     use super::*;
 
-    fn named(cluster: Option<u128>, node: Option<u64>) -> Named {
+    fn named(cluster: Option<u128>, node: Option<u64>) -> NodeName {
         let mut headers = HeaderMap::new();
-        Named::new(cluster.map(ClusterId), node).write(&mut headers);
-        Named::read(&headers).unwrap()
+        NodeName::new(cluster.map(ClusterId), node).write(&mut headers);
+        NodeName::read(&headers).unwrap()
     }
 
     #[test]
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn the_headers_keep_their_form() {
         let mut headers = HeaderMap::new();
-        assert_eq!(Named::read(&headers), None);
-        Named::new(Some(ClusterId(0xab)), Some(300_u64)).write(&mut headers);
+        assert_eq!(NodeName::read(&headers), None);
+        NodeName::new(Some(ClusterId(0xab)), Some(300_u64)).write(&mut headers);
         assert_eq!(headers["x-raft-cluster-id"], "000000000000000000000000000000ab");
         assert_eq!(headers["x-raft-node-id"], "ac02");
     }

@@ -114,7 +114,7 @@ pub(crate) fn other_name(mine: &str, theirs: &str) -> String {
 
 /// The answer to a hello, as the client understands it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer<NID> {
+pub(crate) enum HelloVerdict<NID> {
     Accepted(Replica<NID>),
     Refused(Refusal),
 }
@@ -123,14 +123,17 @@ pub(crate) enum Answer<NID> {
 ///
 /// # Errors
 /// If the answer cannot be understood.
-pub(crate) fn judge_reply<NID: NodeId>(target: NID, frame: &Frame) -> Result<Answer<NID>, PayloadError> {
-    let lasting = |reason: String| Ok(Answer::Refused(Refusal { reason, lasting: true }));
+pub(crate) fn judge_reply<NID: NodeId>(
+    target: NID,
+    frame: &Frame,
+) -> Result<HelloVerdict<NID>, PayloadError> {
+    let lasting = |reason: String| Ok(HelloVerdict::Refused(Refusal { reason, lasting: true }));
     if frame.kind != Kind::HelloReply {
         return lasting(format!("it answered the hello with a frame of kind {:?}", frame.kind));
     }
     let (version, rest) = wire::split_version(frame)?;
     match wire::from_versioned(frame.kind, rest)? {
-        HelloReply::Refused { reason, lasting } => Ok(Answer::Refused(Refusal { reason, lasting })),
+        HelloReply::Refused { reason, lasting } => Ok(HelloVerdict::Refused(Refusal { reason, lasting })),
         HelloReply::Accepted { .. } if version != WIRE_VERSION => lasting(format!(
             "it answered in version {version} of the wire format, we speak {WIRE_VERSION}: run programs with one \
                  version of this library on all nodes"
@@ -139,7 +142,7 @@ pub(crate) fn judge_reply<NID: NodeId>(target: NID, frame: &Frame) -> Result<Ans
             "node {} answered where node {target} should: check the addresses in the list of nodes",
             from.node_id
         )),
-        HelloReply::Accepted { from } => Ok(Answer::Accepted(from)),
+        HelloReply::Accepted { from } => Ok(HelloVerdict::Accepted(from)),
     }
 }
 
@@ -217,8 +220,10 @@ mod tests {
     #[test]
     fn the_client_takes_no_answer_from_another_node() {
         let accepted = |from| frame(Kind::HelloReply, WIRE_VERSION, &HelloReply::Accepted { from });
-        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(Answer::Accepted(replica(2, 22))));
-        let Ok(Answer::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else { panic!() };
+        assert_eq!(judge_reply(2, &accepted(replica(2, 22))), Ok(HelloVerdict::Accepted(replica(2, 22))));
+        let Ok(HelloVerdict::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
+            panic!()
+        };
         assert!(refusal.reason.contains("node 3 answered where node 2 should"), "{refusal:?}");
     }
 
@@ -227,6 +232,6 @@ mod tests {
         let reply = HelloReply::<u64>::Refused { reason: "too old".to_owned(), lasting: true };
         let frame = frame(Kind::HelloReply, WIRE_VERSION + 1, &reply);
         let expected = Refusal { reason: "too old".to_owned(), lasting: true };
-        assert_eq!(judge_reply(2, &frame), Ok(Answer::Refused(expected)));
+        assert_eq!(judge_reply(2, &frame), Ok(HelloVerdict::Refused(expected)));
     }
 }

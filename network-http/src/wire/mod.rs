@@ -88,7 +88,7 @@ impl StreamKind {
     pub(crate) fn from_path(path: &str) -> Option<Self> {
         [StreamKind::Control, StreamKind::Append, StreamKind::Snapshot]
             .into_iter()
-            .find(|lane| lane.path() == path)
+            .find(|kind| kind.path() == path)
     }
 }
 

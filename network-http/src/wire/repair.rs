@@ -27,43 +27,45 @@ pub(crate) enum Wanted<NID> {
 }
 
 /// What the core has answered.
-pub(crate) enum Answer<C: RaftTypeConfig> {
+pub(crate) enum RepairAnswer<C: RaftTypeConfig> {
     Entries(Result<LogPart<C>, ServerError>),
     Snapshot(Result<Option<SnapshotPart<C>>, ServerError>),
 }
 
 /// The first byte of an answer: the number of entries follows, and the entries as they are stored.
 const ENTRIES: u8 = 0;
-/// The first byte of an answer: a [`Nothing`] follows.
+/// The first byte of an answer: an [`EmptyAnswer`] follows.
 const NOTHING: u8 = 1;
 /// The first byte of an answer: the description of the snapshot follows, behind its length, and the content.
 const SNAPSHOT: u8 = 2;
 
 /// Why there is nothing in the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Nothing {
+enum EmptyAnswer {
     Purged,
     Missing,
     Failed(WireError),
 }
 
 /// Encodes an answer.
-pub(crate) fn encode_answer<C: RaftTypeConfig>(answer: Answer<C>) -> Bytes {
+pub(crate) fn encode_answer<C: RaftTypeConfig>(answer: RepairAnswer<C>) -> Bytes {
     let (first, head, parts) = match answer {
-        Answer::Entries(Ok(LogPart::Entries(entries))) => {
+        RepairAnswer::Entries(Ok(LogPart::Entries(entries))) => {
             (ENTRIES, (entries.len() as u32).to_le_bytes().to_vec(), entries.encoded())
         }
-        Answer::Snapshot(Ok(Some(SnapshotPart { meta, length, content }))) => {
+        RepairAnswer::Snapshot(Ok(Some(SnapshotPart { meta, length, content }))) => {
             let described = codec::encode_value(&(meta, length, content.len() as u64));
             let head = [&(described.len() as u32).to_le_bytes(), &described[..]].concat();
             (SNAPSHOT, head, vec![content])
         }
-        Answer::Entries(Ok(LogPart::Purged)) => (NOTHING, codec::encode_value(&Nothing::Purged), Vec::new()),
-        Answer::Entries(Ok(LogPart::Missing)) | Answer::Snapshot(Ok(None)) => {
-            (NOTHING, codec::encode_value(&Nothing::Missing), Vec::new())
+        RepairAnswer::Entries(Ok(LogPart::Purged)) => {
+            (NOTHING, codec::encode_value(&EmptyAnswer::Purged), Vec::new())
         }
-        Answer::Entries(Err(error)) | Answer::Snapshot(Err(error)) => {
-            (NOTHING, codec::encode_value(&Nothing::Failed(error.into())), Vec::new())
+        RepairAnswer::Entries(Ok(LogPart::Missing)) | RepairAnswer::Snapshot(Ok(None)) => {
+            (NOTHING, codec::encode_value(&EmptyAnswer::Missing), Vec::new())
+        }
+        RepairAnswer::Entries(Err(error)) | RepairAnswer::Snapshot(Err(error)) => {
+            (NOTHING, codec::encode_value(&EmptyAnswer::Failed(error.into())), Vec::new())
         }
     };
     let mut answer = vec![first];
@@ -81,7 +83,7 @@ fn split(answer: &Bytes) -> Result<(u32, Bytes), String> {
     Ok((u32::from_le_bytes(*number), answer.slice(5..)))
 }
 
-fn nothing(answer: &Bytes) -> Result<Nothing, String> {
+fn nothing(answer: &Bytes) -> Result<EmptyAnswer, String> {
     match answer.split_first() {
         Some((&NOTHING, rest)) => codec::decode_value(rest),
         _ => Err("the start of the answer is invalid".to_owned()),
@@ -92,9 +94,9 @@ fn nothing(answer: &Bytes) -> Result<Nothing, String> {
 pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPart<C>> {
     if answer.first() != Some(&ENTRIES) {
         return Ok(match nothing(answer)? {
-            Nothing::Purged => Ok(LogPart::Purged),
-            Nothing::Missing => Ok(LogPart::Missing),
-            Nothing::Failed(error) => Err(error),
+            EmptyAnswer::Purged => Ok(LogPart::Purged),
+            EmptyAnswer::Missing => Ok(LogPart::Missing),
+            EmptyAnswer::Failed(error) => Err(error),
         });
     }
     let (count, entries) = split(answer)?;
@@ -109,8 +111,8 @@ pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPa
 pub(crate) fn decode_snapshot<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<Option<SnapshotPart<C>>> {
     if answer.first() != Some(&SNAPSHOT) {
         return Ok(match nothing(answer)? {
-            Nothing::Purged | Nothing::Missing => Ok(None),
-            Nothing::Failed(error) => Err(error),
+            EmptyAnswer::Purged | EmptyAnswer::Missing => Ok(None),
+            EmptyAnswer::Failed(error) => Err(error),
         });
     }
     let (described, rest) = split(answer)?;

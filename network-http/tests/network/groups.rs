@@ -204,22 +204,22 @@ async fn only_the_first_group_has_the_store_of_the_directory() {
 
 /// Counts the questions that reach it, and answers that the group has ended.
 #[derive(Default)]
-struct Desk(AtomicUsize);
+struct FakeGroupServer(AtomicUsize);
 
 const ENDED: GroupReply<BasicNode> = GroupReply::Ended { group_id: ClusterId(9) };
 
 #[async_trait]
-impl GroupServer<T> for Desk {
+impl GroupServer<T> for FakeGroupServer {
     async fn answer(&self, _: GroupRequest<u64, BasicNode>) -> GroupReply<BasicNode> {
         self.0.fetch_add(1, Ordering::SeqCst);
         ENDED
     }
 }
 
-async fn node_with_desk() -> (TestNode, Arc<Desk>) {
-    let (node, desk) = (fake::node(2).await, Arc::<Desk>::default());
-    node.cores.answer_by(desk.clone());
-    (node, desk)
+async fn node_with_group_server() -> (TestNode, Arc<FakeGroupServer>) {
+    let (node, server) = (fake::node(2).await, Arc::<FakeGroupServer>::default());
+    node.cores.answer_by(server.clone());
+    (node, server)
 }
 
 fn still_member(cluster_name: &str) -> GroupRequest<u64, BasicNode> {
@@ -229,7 +229,7 @@ fn still_member(cluster_name: &str) -> GroupRequest<u64, BasicNode> {
 
 #[tokio::test]
 async fn a_question_about_a_group_reaches_only_the_node_of_this_cluster_that_is_meant() {
-    let (node, desk) = node_with_desk().await;
+    let (node, server) = node_with_group_server().await;
     let (me, address) = (identity(1), BasicNode::new(node.addr.to_string()));
     let network = HttpNetwork::<T>::new(me.clone(), HttpOptions::default());
     let error = soon(network.ask_node_about_group(3, &address, still_member("test"))).await.unwrap_err();
@@ -242,7 +242,7 @@ async fn a_question_about_a_group_reaches_only_the_node_of_this_cluster_that_is_
         matches!(&reply, GroupReply::Refused { reason } if reason.contains("the same name")),
         "{reply:?}"
     );
-    assert_eq!(desk.0.load(Ordering::SeqCst), 0);
+    assert_eq!(server.0.load(Ordering::SeqCst), 0);
 
     me.0.lock().unwrap().cluster_id = Some(ClusterId(42));
     assert_eq!(soon(network.ask_node_about_group(2, &address, still_member("test"))).await.unwrap(), ENDED);
@@ -251,7 +251,7 @@ async fn a_question_about_a_group_reaches_only_the_node_of_this_cluster_that_is_
 
 #[tokio::test]
 async fn a_node_of_release_0_2_0_names_no_cluster_and_gets_an_answer_that_it_can_decode() {
-    let (node, _) = node_with_desk().await;
+    let (node, _) = node_with_group_server().await;
     let body = Full::new(Bytes::from(codec::encode_value(&still_member("test"))));
     let request = Request::post(format!("http://{}/raft/group", node.addr))
         .header("x-raft-wire-version", WIRE_VERSION)

@@ -14,7 +14,7 @@ use openraft_log_store::system::forget_cached;
 use crate::directory::disk::{Disk, DiskFile};
 use crate::directory::error::OpenError;
 use crate::directory::files;
-use crate::directory::lock::{WIND_UP_PAUSE, WIND_UP_TRIES};
+use crate::directory::lock::{REOPEN_PAUSE, REOPEN_TRIES};
 use crate::directory::names::{self, BLOBS, CONF, DB};
 
 /// The sizes with which sled is opened, in bytes.
@@ -110,7 +110,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenErr
         // Our writer flushes after each batch, so sled's background flusher is not needed.
         .flush_every_ms(None)
         .print_profile_on_drop(false);
-    let mut tries = WIND_UP_TRIES;
+    let mut tries = REOPEN_TRIES;
     loop {
         // This process holds the directory's lock. So only its own threads can hold sled's lock, while they close an
         // earlier handle.
@@ -121,7 +121,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenErr
                     return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });
                 }
                 tries -= 1;
-                std::thread::sleep(WIND_UP_PAUSE);
+                std::thread::sleep(REOPEN_PAUSE);
             }
             // sled reports a file that ends too early as an error of the system.
             Ok(Err(sled::Error::Io(e))) if e.kind() != io::ErrorKind::UnexpectedEof => {

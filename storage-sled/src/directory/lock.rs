@@ -18,8 +18,8 @@ use super::id::draw_id;
 use super::names::LOCK_FILE;
 
 /// How often, and at which interval, opening is retried while this process still closes an earlier handle.
-pub(crate) const WIND_UP_TRIES: u32 = 100;
-pub(crate) const WIND_UP_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const REOPEN_TRIES: u32 = 100;
+pub(crate) const REOPEN_PAUSE: Duration = Duration::from_millis(10);
 
 /// The lock on a directory. It is released when this value is dropped.
 pub(crate) struct Lock {
@@ -68,7 +68,7 @@ fn acquire(
     try_lock: fn(&File) -> Result<(), TryLockError>,
 ) -> Result<Holder, OpenError> {
     let own = Holder::this_process(dir)?;
-    let mut tries = WIND_UP_TRIES;
+    let mut tries = REOPEN_TRIES;
     loop {
         match try_lock(file) {
             Ok(()) => return Ok(own),
@@ -84,7 +84,7 @@ fn acquire(
             return Err(holder.refuses(&own, dir));
         }
         tries -= 1;
-        std::thread::sleep(WIND_UP_PAUSE);
+        std::thread::sleep(REOPEN_PAUSE);
     }
 }
 

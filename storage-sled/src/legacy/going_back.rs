@@ -184,7 +184,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
                 keys => shared.queue.write(keys).await?,
             }
         }
-        let mut output = Output { shared, batch: Vec::new(), bytes: 0, pending: VecDeque::new() };
+        let mut output = BatchWriter { shared, batch: Vec::new(), bytes: 0, pending: VecDeque::new() };
         for group in self.groups()? {
             self.copy_log(group, &mut output).await?;
         }
@@ -195,7 +195,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         output.wait_until(0).await
     }
 
-    async fn copy_log(&self, group: u64, output: &mut Output<'_>) -> Result<(), StorageError> {
+    async fn copy_log(&self, group: u64, output: &mut BatchWriter<'_>) -> Result<(), StorageError> {
         let (log, limits) = (self.handle.logs.log(group), &self.handle.shared.limits);
         let log = openraft_adapters::RaftLogStorage::<C>::reader(&*log);
         let head = Head::<C>::of(&self.log(group).log_state().await?);
@@ -217,7 +217,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(())
     }
 
-    async fn copy_snapshot(&self, group: u64, output: &mut Output<'_>) -> Result<(), StorageError> {
+    async fn copy_snapshot(&self, group: u64, output: &mut BatchWriter<'_>) -> Result<(), StorageError> {
         let Some(snapshot) = self.snapshots(group).current() else { return Ok(()) };
         let mut old = OldSnapshot::new(group, self.handle.shared.limits.part_bytes);
         let mut at = 0;
@@ -233,14 +233,14 @@ impl<C: RaftTypeConfig> SledStore<C> {
 }
 
 /// Collects keys and values into batches for the writer.
-struct Output<'a> {
+struct BatchWriter<'a> {
     shared: &'a SharedStore,
     batch: Vec<Write>,
     bytes: usize,
     pending: VecDeque<Pending>,
 }
 
-impl Output<'_> {
+impl BatchWriter<'_> {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.bytes += key.len() + value.len();
         self.batch.push((key, Some(value)));

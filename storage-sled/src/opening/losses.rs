@@ -12,7 +12,7 @@ use crate::db::format::{self, Damage};
 use crate::db::tally::Tally;
 use crate::directory::error::OpenError;
 use crate::directory::names;
-use crate::snapshot::dir::Snapshots;
+use crate::snapshot::dir::FoundSnapshots;
 
 /// Returns the database that was `opened`, or else why it is lost: sled cannot open it, or cannot read what every start needs.
 pub(crate) fn of_whole_database(
@@ -63,7 +63,7 @@ pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, St
 pub(crate) fn of_records<C: RaftTypeConfig>(
     db: &sled::Db,
     logs: &LogStore<C>,
-    snapshots: &Snapshots<C>,
+    snapshots: &FoundSnapshots<C>,
     me: ReplicaOf<C>,
 ) -> Option<String> {
     let store_in = |group: u64| {

@@ -31,8 +31,8 @@ use crate::directory::marker::{EVIDENCE, Marker, SEGMENTS, SNAPSHOT_FILES, Stage
 use crate::directory::{aside, files, names};
 use crate::handle::Handle;
 use crate::identity::IdentityState;
-use crate::snapshot::dir::Snapshots;
-use crate::snapshot::{Registry, dir as snapshot_dir};
+use crate::snapshot::dir::FoundSnapshots;
+use crate::snapshot::{SnapshotRegistry, dir as snapshot_dir};
 use crate::store::SledStore;
 use crate::{legacy, segments};
 
@@ -108,10 +108,10 @@ impl Opening {
             _lock: lock,
         });
         let start =
-            Start { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
+            WriterStart { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
         let thread = start.spawn(is_copy)?;
         let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
-        let snapshots = Registry::new(&handle, snapshots.found);
+        let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
         Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
     }
 
@@ -278,7 +278,7 @@ impl Opening {
         db: &Database,
         frozen: Option<Frozen>,
         temporary: &mut Option<TempDir>,
-    ) -> Result<Snapshots<C>, OpenError> {
+    ) -> Result<FoundSnapshots<C>, OpenError> {
         let dir = self.dir.as_path();
         let mut place = dir;
         if self.marker.format < SNAPSHOT_FILES {
@@ -291,7 +291,7 @@ impl Opening {
 }
 
 /// What has to be written before the writer takes its first round.
-struct Start<C: RaftTypeConfig> {
+struct WriterStart<C: RaftTypeConfig> {
     /// Closed before `shared`, which unlocks the directory.
     logs: Arc<LogStore<C>>,
     shared: Arc<SharedStore>,
@@ -303,7 +303,7 @@ struct Start<C: RaftTypeConfig> {
     evidence: Option<Latest>,
 }
 
-impl<C: RaftTypeConfig> Start<C> {
+impl<C: RaftTypeConfig> WriterStart<C> {
     /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when this returns.
     fn spawn(self, is_copy: bool) -> Result<std::thread::JoinHandle<()>, OpenError> {
         let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());

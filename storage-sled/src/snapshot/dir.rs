@@ -17,8 +17,8 @@ use crate::directory::disk::Disk;
 use crate::directory::{files, names};
 
 /// What a start finds in the directory.
-pub(crate) struct Snapshots<C: RaftTypeConfig> {
-    pub(crate) found: LiteMap<u64, Found<C>>,
+pub(crate) struct FoundSnapshots<C: RaftTypeConfig> {
+    pub(crate) found: LiteMap<u64, FoundGroup<C>>,
     /// The snapshots that are lost, in words.
     pub(crate) damage: Vec<String>,
     /// The files that are not needed.
@@ -26,7 +26,7 @@ pub(crate) struct Snapshots<C: RaftTypeConfig> {
 }
 
 /// What a start finds of a group.
-pub(crate) struct Found<C: RaftTypeConfig> {
+pub(crate) struct FoundGroup<C: RaftTypeConfig> {
     /// `None` if the snapshot is lost.
     pub(crate) current: Option<SnapshotFile<C>>,
     /// The greatest number in use.
@@ -65,7 +65,7 @@ pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Res
 }
 
 /// Finds the current snapshot of each group, and removes all others.
-pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<FoundSnapshots<C>> {
     disk.create_dir(&dir(store))?;
     // An earlier process may have been killed after it had renamed a file, and before this.
     disk.sync_dir(&dir(store))?;
@@ -75,12 +75,12 @@ pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io:
 }
 
 /// Finds the current snapshot of each group, and changes nothing.
-pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<Snapshots<C>> {
+pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<FoundSnapshots<C>> {
     let paths = match files::list(&dir(store), |_| true) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         paths => paths?,
     };
-    let (mut found, mut lost, mut obsolete) = (LiteMap::<u64, Found<C>>::new(), Vec::new(), Vec::new());
+    let (mut found, mut lost, mut obsolete) = (LiteMap::<u64, FoundGroup<C>>::new(), Vec::new(), Vec::new());
     for path in paths {
         let Some((group, number)) = numbers(&path) else {
             if path.extension().is_some_and(|extension| extension == "part") {
@@ -88,7 +88,7 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
             }
             continue;
         };
-        let of_group = found.entry(group).or_insert(Found { current: None, number });
+        let of_group = found.entry(group).or_insert(FoundGroup { current: None, number });
         of_group.number = number.max(of_group.number);
         let snapshot = match SnapshotFile::read(disk.clone(), &File::open(&path)?, path.clone()) {
             Ok(snapshot) => snapshot,
@@ -116,5 +116,5 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
             damage.push(format!("the snapshot {} of group {group} is damaged: {error}", path.display()));
         }
     }
-    Ok(Snapshots { found, damage, obsolete })
+    Ok(FoundSnapshots { found, damage, obsolete })
 }

@@ -12,7 +12,7 @@ use openraft_log_store::system::{in_background, is_shortage, read_at};
 
 use super::dir as snapshot_dir;
 use super::file::{self, FileWriter, WRITE_BYTES};
-use super::stored::Stored;
+use super::stored::StoredSnapshot;
 use crate::db::shared::SharedStore;
 use crate::directory::disk::SHORTAGE_PAUSE;
 use crate::handle::Handle;
@@ -58,7 +58,7 @@ fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<Fi
 }
 
 /// A snapshot that is being written.
-pub(crate) struct Output<C: RaftTypeConfig> {
+pub(crate) struct SnapshotOutput<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     meta: SnapshotMetaOf<C>,
     len: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Output<C: RaftTypeConfig> {
     file: OutputFile,
 }
 
-impl<C: RaftTypeConfig> Output<C> {
+impl<C: RaftTypeConfig> SnapshotOutput<C> {
     pub(crate) fn new(handle: Arc<Handle<C>>, path: PathBuf, meta: SnapshotMetaOf<C>) -> Self {
         Self { handle, meta, len: 0, buffer: Vec::new(), file: OutputFile::Missing(path) }
     }
@@ -105,13 +105,13 @@ impl<C: RaftTypeConfig> Output<C> {
     }
 
     /// Writes the rest. The snapshot is durable when this returns, but it is not the current one.
-    pub(super) async fn finish(mut self) -> Result<Arc<Stored<C>>, StorageError> {
+    pub(super) async fn finish(mut self) -> Result<Arc<StoredSnapshot<C>>, StorageError> {
         let (buffer, meta, handle) = (mem::take(&mut self.buffer), self.meta.clone(), self.handle.clone());
         let finish = move |shared: &SharedStore, mut file: FileWriter| {
             file.write(&buffer)?;
             // This must come before the manifest, which contains the version.
             shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
-            Ok(Stored::new(handle, file.finish(meta)?, false))
+            Ok(StoredSnapshot::new(handle, file.finish(meta)?, false))
         };
         self.with_file(finish).await
     }
@@ -136,7 +136,7 @@ impl<C: RaftTypeConfig> Output<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Output<C> {
+impl<C: RaftTypeConfig> Drop for SnapshotOutput<C> {
     fn drop(&mut self) {
         if let OutputFile::Open(file) = mem::replace(&mut self.file, OutputFile::Lost) {
             // This removes the file. The directory stays locked until then: the next process could use its name again.
@@ -152,13 +152,13 @@ impl<C: RaftTypeConfig> Drop for Output<C> {
 /// Reads a snapshot. Its file is not removed as long as this value exists.
 pub(crate) struct Source<C: RaftTypeConfig> {
     group: u64,
-    stored: Arc<Stored<C>>,
+    stored: Arc<StoredSnapshot<C>>,
     /// Opened by the first read.
     file: Arc<OnceLock<File>>,
 }
 
 impl<C: RaftTypeConfig> Source<C> {
-    pub(crate) fn new(group: u64, stored: Arc<Stored<C>>) -> Self {
+    pub(crate) fn new(group: u64, stored: Arc<StoredSnapshot<C>>) -> Self {
         Self { group, stored, file: Arc::default() }
     }
 }

@@ -27,14 +27,14 @@ use openraft_log_store::system::locked;
 
 use crate::db::shared::SharedStore;
 use crate::handle::Handle;
-use dir::Found;
-use io::{Output, Source};
-use stored::Stored;
+use dir::FoundGroup;
+use io::{SnapshotOutput, Source};
+use stored::StoredSnapshot;
 
 struct SnapshotsState<C: RaftTypeConfig> {
-    current: Option<Arc<Stored<C>>>,
+    current: Option<Arc<StoredSnapshot<C>>>,
     /// A snapshot that was received completely, but is not installed yet.
-    received: Option<Arc<Stored<C>>>,
+    received: Option<Arc<StoredSnapshot<C>>>,
     next_number: u64,
     /// Whether the opening has found only snapshots with a damaged description.
     found_lost: bool,
@@ -47,14 +47,14 @@ struct Group<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    fn new(current: Option<Arc<Stored<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
+    fn new(current: Option<Arc<StoredSnapshot<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
         let state = Mutex::new(SnapshotsState { current, received: None, next_number, found_lost });
         Arc::new(Self { state, replacing: Mutex::new(()) })
     }
 }
 
 /// The snapshots of all groups.
-pub(crate) struct Registry<C: RaftTypeConfig>(Mutex<Groups<C>>);
+pub(crate) struct SnapshotRegistry<C: RaftTypeConfig>(Mutex<Groups<C>>);
 
 struct Groups<C: RaftTypeConfig> {
     known: LiteMap<u64, Arc<Group<C>>>,
@@ -63,11 +63,11 @@ struct Groups<C: RaftTypeConfig> {
     first_number: u64,
 }
 
-impl<C: RaftTypeConfig> Registry<C> {
-    pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, Found<C>>) -> Self {
+impl<C: RaftTypeConfig> SnapshotRegistry<C> {
+    pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, FoundGroup<C>>) -> Self {
         let mut groups = LiteMap::with_capacity(found.len());
-        for (group, Found { current, number }) in found {
-            let current = current.map(|file| Stored::new(handle.clone(), file, true));
+        for (group, FoundGroup { current, number }) in found {
+            let current = current.map(|file| StoredSnapshot::new(handle.clone(), file, true));
             let is_lost = current.is_none();
             groups.insert(group, Group::new(current, number + 1, is_lost));
         }
@@ -139,7 +139,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
     }
 
-    fn snapshot_of(&self, stored: Arc<Stored<C>>) -> Snapshot<C> {
+    fn snapshot_of(&self, stored: Arc<StoredSnapshot<C>>) -> Snapshot<C> {
         Snapshot { meta: stored.meta().clone(), source: Box::new(Source::new(self.group, stored)) }
     }
 
@@ -165,14 +165,14 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         Box::new(Sink::new(self.clone(), self.output(meta.clone())))
     }
 
-    fn output(&self, meta: SnapshotMetaOf<C>) -> Output<C> {
+    fn output(&self, meta: SnapshotMetaOf<C>) -> SnapshotOutput<C> {
         let number = {
             let mut state = locked(&self.of_group.state);
             state.next_number += 1;
             state.next_number - 1
         };
         let path = snapshot_dir::path(&self.handle.shared.dir, self.group, number);
-        Output::new(self.handle.clone(), path, meta)
+        SnapshotOutput::new(self.handle.clone(), path, meta)
     }
 
     /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this snapshot is the
@@ -211,13 +211,13 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     }
 
     /// Makes a snapshot of this node's own state the current one, unless the current one covers more.
-    pub(crate) async fn keep_written(&self, stored: Arc<Stored<C>>) -> Result<(), StorageError> {
+    pub(crate) async fn keep_written(&self, stored: Arc<StoredSnapshot<C>>) -> Result<(), StorageError> {
         let this = self.clone();
         self.replace(move |shared| this.make_current(shared, stored, false).map(drop)).await
     }
 
     /// Keeps a received snapshot until it is installed. It replaces one that was received before.
-    pub(crate) fn keep_received(&self, stored: Arc<Stored<C>>) {
+    pub(crate) fn keep_received(&self, stored: Arc<StoredSnapshot<C>>) {
         let old = locked(&self.of_group.state).received.replace(stored);
         drop(old);
     }
@@ -262,11 +262,11 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     fn make_current(
         &self,
         shared: &SharedStore,
-        stored: Arc<Stored<C>>,
+        stored: Arc<StoredSnapshot<C>>,
         was_received: bool,
     ) -> Result<bool, StorageError> {
         let state = &self.of_group.state;
-        let stays = |current: &Arc<Stored<C>>| {
+        let stays = |current: &Arc<StoredSnapshot<C>>| {
             let is_useless = was_received && current.unreadable.load(Ordering::Acquire);
             current.meta().last_log_id > stored.meta().last_log_id && !is_useless
         };
@@ -313,11 +313,11 @@ impl<C: RaftTypeConfig> SnapshotStore<C> for SledSnapshots<C> {
 /// Writes a snapshot of this node's own state, in pieces of any size. See [`SledSnapshots::writer`].
 pub struct SnapshotWriter<C: RaftTypeConfig> {
     snapshots: SledSnapshots<C>,
-    output: Output<C>,
+    output: SnapshotOutput<C>,
 }
 
 impl<C: RaftTypeConfig> SnapshotWriter<C> {
-    pub(crate) fn new(snapshots: SledSnapshots<C>, output: Output<C>) -> Self {
+    pub(crate) fn new(snapshots: SledSnapshots<C>, output: SnapshotOutput<C>) -> Self {
         Self { snapshots, output }
     }
 
@@ -351,18 +351,18 @@ impl<C: RaftTypeConfig> SnapshotSink for SnapshotWriter<C> {
     }
 
     async fn abort(self: Box<Self>) {
-        // `Output` removes its file when it is dropped.
+        // `SnapshotOutput` removes its file when it is dropped.
     }
 }
 
 /// Receives a snapshot from another node.
 pub(crate) struct Sink<C: RaftTypeConfig> {
     snapshots: SledSnapshots<C>,
-    output: Output<C>,
+    output: SnapshotOutput<C>,
 }
 
 impl<C: RaftTypeConfig> Sink<C> {
-    pub(crate) fn new(snapshots: SledSnapshots<C>, output: Output<C>) -> Self {
+    pub(crate) fn new(snapshots: SledSnapshots<C>, output: SnapshotOutput<C>) -> Self {
         Self { snapshots, output }
     }
 }
@@ -380,7 +380,7 @@ impl<C: RaftTypeConfig> SnapshotSink for Sink<C> {
     }
 
     async fn abort(self: Box<Self>) {
-        // `Output` removes its file when it is dropped.
+        // `SnapshotOutput` removes its file when it is dropped.
     }
 }
 

@@ -1,4 +1,4 @@
-//! `Stored`: a complete snapshot, whose file is removed when it is neither current nor in use.
+//! `StoredSnapshot`: a complete snapshot, whose file is removed when it is neither current nor in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use super::file::SnapshotFile;
 use crate::handle::Handle;
 
 /// A complete snapshot.
-pub(crate) struct Stored<C: RaftTypeConfig> {
+pub(crate) struct StoredSnapshot<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) file: Arc<SnapshotFile<C>>,
     /// Whether this is the current snapshot. Otherwise its file is removed when this value is dropped.
@@ -19,7 +19,7 @@ pub(crate) struct Stored<C: RaftTypeConfig> {
     pub(super) unreadable: AtomicBool,
 }
 
-impl<C: RaftTypeConfig> Stored<C> {
+impl<C: RaftTypeConfig> StoredSnapshot<C> {
     pub(crate) fn new(handle: Arc<Handle<C>>, file: SnapshotFile<C>, current: bool) -> Arc<Self> {
         let (file, current) = (Arc::new(file), AtomicBool::new(current));
         Arc::new(Self { handle, file, current, unreadable: AtomicBool::new(false) })
@@ -35,7 +35,7 @@ impl<C: RaftTypeConfig> Stored<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Stored<C> {
+impl<C: RaftTypeConfig> Drop for StoredSnapshot<C> {
     fn drop(&mut self) {
         if !self.current.load(Ordering::Acquire) {
             // The directory stays locked until the file is removed: the next process could use its name again.

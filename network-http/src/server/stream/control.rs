@@ -17,14 +17,14 @@ use crate::wire;
 use crate::wire::frame::{Frame, Kind};
 
 /// An answer of any kind.
-enum Answer<NID: NodeId> {
+enum ControlReply<NID: NodeId> {
     Vote(VoteReply<NID>),
     Heartbeat(HeartbeatReply<NID>),
     TimeoutNow(TimeoutNowReply<NID>),
     ReadIndex(ReadIndexReply<NID>),
 }
 
-type Answering<NID> = BoxFuture<'static, Result<Answer<NID>, ServerError>>;
+type Answering<NID> = BoxFuture<'static, Result<ControlReply<NID>, ServerError>>;
 
 /// Serves the stream until it ends. At most `limit` requests of one group wait for their answer at the same time. More are
 /// answered "overloaded", so that the other groups are still served.
@@ -43,14 +43,14 @@ pub(super) async fn run<C: RaftTypeConfig>(mut stream: PeerStream<C>, limit: usi
                     }
                 }
                 match answer {
-                    Ok(Answer::Vote(reply)) => stream.answer(group, Kind::VoteReply, id, &reply).await,
-                    Ok(Answer::Heartbeat(reply)) => {
+                    Ok(ControlReply::Vote(reply)) => stream.answer(group, Kind::VoteReply, id, &reply).await,
+                    Ok(ControlReply::Heartbeat(reply)) => {
                         stream.answer(group, Kind::HeartbeatReply, id, &reply).await
                     }
-                    Ok(Answer::TimeoutNow(reply)) => {
+                    Ok(ControlReply::TimeoutNow(reply)) => {
                         stream.answer(group, Kind::TimeoutNowReply, id, &reply).await
                     }
-                    Ok(Answer::ReadIndex(reply)) => {
+                    Ok(ControlReply::ReadIndex(reply)) => {
                         stream.answer(group, Kind::ReadIndexReply, id, &reply).await
                     }
                     Err(error) => stream.answer_error(group, id, error).await,
@@ -90,22 +90,22 @@ fn begin<C: RaftTypeConfig>(
         Kind::Vote => {
             let request: VoteRequest<C::NodeId> = wire::from_frame(frame)?;
             stream.check_sender(group, request.from)?;
-            core.vote(request).map(|answer| answer.map(Answer::Vote)).boxed()
+            core.vote(request).map(|answer| answer.map(ControlReply::Vote)).boxed()
         }
         Kind::Heartbeat => {
             let request: HeartbeatRequest<C::NodeId> = wire::from_frame(frame)?;
             stream.check_sender(group, request.from)?;
-            core.heartbeat(request).map(|answer| answer.map(Answer::Heartbeat)).boxed()
+            core.heartbeat(request).map(|answer| answer.map(ControlReply::Heartbeat)).boxed()
         }
         Kind::TimeoutNow => {
             let request: TimeoutNowRequest<C::NodeId> = wire::from_frame(frame)?;
             stream.check_sender(group, request.from)?;
-            core.timeout_now(request).map(|answer| answer.map(Answer::TimeoutNow)).boxed()
+            core.timeout_now(request).map(|answer| answer.map(ControlReply::TimeoutNow)).boxed()
         }
         Kind::ReadIndex => {
             let request: ReadIndexRequest<C::NodeId> = wire::from_frame(frame)?;
             stream.check_sender(group, request.from)?;
-            core.read_index(request).map(|answer| answer.map(Answer::ReadIndex)).boxed()
+            core.read_index(request).map(|answer| answer.map(ControlReply::ReadIndex)).boxed()
         }
         other => return Err(StreamEnd::Bad(format!("a {other:?} on the control stream"))),
     })

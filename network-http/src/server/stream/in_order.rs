@@ -9,14 +9,14 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 /// The pending answers of all groups on one stream.
 pub(super) struct InOrder<T> {
-    under_way: FuturesUnordered<BoxFuture<'static, Answer<T>>>,
+    under_way: FuturesUnordered<BoxFuture<'static, NumberedAnswer<T>>>,
     /// The groups with messages that are not answered.
     groups: BTreeMap<u64, Group<T>>,
     /// Answers that can be returned.
     ready: VecDeque<(u64, T)>,
 }
 
-struct Answer<T> {
+struct NumberedAnswer<T> {
     group: u64,
     /// The number of the message within its group.
     number: u64,
@@ -43,7 +43,7 @@ impl<T: Send + 'static> InOrder<T> {
         let number = entry.next;
         entry.next += 1;
         let unanswered = entry.next - entry.oldest;
-        self.under_way.push(answer.map(move |answer| Answer { group, number, answer }).boxed());
+        self.under_way.push(answer.map(move |answer| NumberedAnswer { group, number, answer }).boxed());
         unanswered as usize
     }
 
@@ -59,7 +59,7 @@ impl<T: Send + 'static> InOrder<T> {
             if let Some(ready) = self.ready.pop_front() {
                 return Some(ready);
             }
-            let Answer { group: name, number, answer } = self.under_way.next().await?;
+            let NumberedAnswer { group: name, number, answer } = self.under_way.next().await?;
             let group = self.groups.get_mut(&name).expect("a group stays until all its answers have come");
             if number != group.oldest {
                 group.early.insert(number, answer);

@@ -1,4 +1,4 @@
-//! One stream of a peer: the handshake, and then the messages of its lane, until one side ends it.
+//! One stream of a peer: the handshake, and then the messages of its kind, until one side ends it.
 
 mod append;
 mod control;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::cores::RaftSlot;
 use super::origin::Origin;
-use super::shared::{Node, Phase, Refusals, reached};
+use super::shared::{Phase, Refusals, SharedServer, reached};
 use crate::body::{FrameBody, FrameReader, Piece, ReadFrameError};
 use crate::options::{MAX_SMALL_FRAME_BYTES, MAX_SNAPSHOT_FRAME_BYTES};
 use crate::wire::frame::{Frame, Kind};
@@ -122,9 +122,9 @@ impl<C: RaftTypeConfig> PeerStream<C> {
 
 /// Begins to serve a stream and returns the body of the response.
 pub(super) fn open<C: RaftTypeConfig>(
-    lane: StreamKind,
+    kind: StreamKind,
     request: Request<Incoming>,
-    node: Arc<Node<C>>,
+    node: Arc<SharedServer<C>>,
     origin: Arc<Origin>,
 ) -> FrameBody {
     let (outbound, response) = FrameBody::bounded(QUEUED_ANSWERS);
@@ -134,21 +134,21 @@ pub(super) fn open<C: RaftTypeConfig>(
         tokio::select! {
             biased;
             () = cut => {}
-            reason = node.raft.guard().until_refused(lane, &headers) => {
+            reason = node.raft.guard().until_refused(kind, &headers) => {
                 // After a change of the token this is usual: the peer connects again, with the new one.
-                tracing::info!(remote = %origin.remote, ?lane, reason, "a peer's stream is closed for its token");
+                tracing::info!(remote = %origin.remote, ?kind, reason, "a peer's stream is closed for its token");
             }
-            () = serve(lane, request, outbound, &node, &origin) => {}
+            () = serve(kind, request, outbound, &node, &origin) => {}
         }
     });
     response
 }
 
 async fn serve<C: RaftTypeConfig>(
-    lane: StreamKind,
+    kind: StreamKind,
     request: Request<Incoming>,
     outbound: mpsc::Sender<Piece>,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
 ) {
     let known = wire::known_version(request.headers());
@@ -156,14 +156,14 @@ async fn serve<C: RaftTypeConfig>(
     let mut reader = FrameReader::new(request.into_body(), MAX_SMALL_FRAME_BYTES);
     let Some(peer) = shake_hands(&mut reader, known, &outbound, node, origin).await else { return };
     origin.belongs_to_peer();
-    reader.set_limit(match lane {
+    reader.set_limit(match kind {
         StreamKind::Control => MAX_SMALL_FRAME_BYTES,
         StreamKind::Append => node.limits.max_append_bytes,
         StreamKind::Snapshot => MAX_SNAPSHOT_FRAME_BYTES,
     });
     let stream =
         PeerStream { cores: node.raft.clone(), peer, reader, outbound, refusals: node.refusals.clone() };
-    let end = match lane {
+    let end = match kind {
         StreamKind::Control => control::run(stream, node.limits.max_control_in_flight).await,
         StreamKind::Append => append::run(stream, node.limits.max_appends_in_flight).await,
         StreamKind::Snapshot => {
@@ -171,9 +171,9 @@ async fn serve<C: RaftTypeConfig>(
         }
     };
     match end {
-        StreamEnd::Closed => tracing::debug!(%peer, ?lane, "a peer's stream ended"),
+        StreamEnd::Closed => tracing::debug!(%peer, ?kind, "a peer's stream ended"),
         StreamEnd::Bad(reason) => {
-            tracing::warn!(%peer, remote = %origin.remote, ?lane, reason, "a peer's stream is closed");
+            tracing::warn!(%peer, remote = %origin.remote, ?kind, reason, "a peer's stream is closed");
         }
     }
 }
@@ -184,7 +184,7 @@ async fn shake_hands<C: RaftTypeConfig>(
     reader: &mut FrameReader,
     known: ClusterVersion,
     outbound: &mpsc::Sender<Piece>,
-    node: &Node<C>,
+    node: &SharedServer<C>,
     origin: &Origin,
 ) -> Option<ReplicaOf<C>> {
     let me = node.identity.identity();

@@ -10,7 +10,7 @@ use openraft_engine::HumanTime;
 use tokio::time::timeout;
 
 use super::{PeerStream, StreamEnd};
-use crate::server::intake::{Arrived, Intake, Turn};
+use crate::server::intake::{Intake, ReceivedPart, Transfer};
 use crate::wire::frame::{Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
@@ -60,11 +60,11 @@ async fn receive<C: RaftTypeConfig>(
         if (&mut outvoted).now_or_never().is_some() {
             return Err(later_leader());
         }
-        let turn = intake.begin(group, header.vote).await?;
-        let arrived = intake.arrived(&turn, &*core, &header, length).await?;
-        Ok((core, outvoted, turn, arrived))
+        let transfer = intake.begin(group, header.vote).await?;
+        let arrived = intake.arrived(&transfer, &*core, &header, length).await?;
+        Ok((core, outvoted, transfer, arrived))
     };
-    let (core, outvoted, mut turn, mut arrived) = match begun.await {
+    let (core, outvoted, mut transfer, mut arrived) = match begun.await {
         Ok(begun) => begun,
         Err(error) => return stream.answer_error(group, 0, error).await,
     };
@@ -73,17 +73,17 @@ async fn receive<C: RaftTypeConfig>(
             let ready = arrived.content.ready();
             stream.answer(group, Kind::SnapshotReady, 0, &ready).await.map_err(ContentError::Broken)?;
         }
-        receive_content(stream, &mut turn, &mut arrived, outvoted, within).await
+        receive_content(stream, &mut transfer, &mut arrived, outvoted, within).await
     };
     match content.await {
         Ok(()) => {}
         Err(ContentError::Broken(end)) => {
-            intake.keep(&turn, arrived, resumes).await;
+            intake.keep(&transfer, arrived, resumes).await;
             return Err(end);
         }
         Err(ContentError::Outvoted) => {
             // The same leader may be elected again, and then continue.
-            intake.keep(&turn, arrived, resumes).await;
+            intake.keep(&transfer, arrived, resumes).await;
             return stream.answer_error(group, 0, later_leader()).await;
         }
         Err(ContentError::Bad(reason)) => {
@@ -97,7 +97,7 @@ async fn receive<C: RaftTypeConfig>(
         }
     }
     arrived.progress.done();
-    turn.installs();
+    transfer.installs();
     match core.finish_snapshot(header, arrived.sink).await {
         Ok(reply) => stream.answer(group, Kind::SnapshotReply, length, &reply).await,
         Err(error) => stream.answer_error(group, length, error).await,
@@ -122,8 +122,8 @@ enum ContentError {
 /// Writes what is missing of the content to the sink, and checks everything with the checksum that follows.
 async fn receive_content<C: RaftTypeConfig>(
     stream: &mut PeerStream<C>,
-    turn: &mut Turn<C>,
-    arrived: &mut Arrived<C>,
+    transfer: &mut Transfer<C>,
+    arrived: &mut ReceivedPart<C>,
     mut outvoted: BoxFuture<'static, ()>,
     within: Duration,
 ) -> Result<(), ContentError> {
@@ -132,7 +132,7 @@ async fn receive_content<C: RaftTypeConfig>(
     loop {
         let frame = tokio::select! {
             biased;
-            _ = &mut turn.stopped => return Err(ContentError::Broken(StreamEnd::Closed)),
+            _ = &mut transfer.stopped => return Err(ContentError::Broken(StreamEnd::Closed)),
             () = &mut outvoted => return Err(ContentError::Outvoted),
             frame = next(stream, may_take) => frame.map_err(ContentError::Broken)?,
         };
