@@ -207,14 +207,14 @@ impl SnapshotTransfers {
         &self,
         peer: impl ToString,
         group: u64,
-        sends: bool,
+        direction: Direction,
         snapshot_id: &str,
         length: u64,
     ) -> Progress {
         let transfer = SnapshotTransfer {
             peer: peer.to_string(),
             group,
-            sends,
+            sends: direction == Direction::Sending,
             snapshot_id: snapshot_id.to_owned(),
             bytes: 0,
             length,
@@ -229,6 +229,13 @@ impl SnapshotTransfers {
         state.under_way.insert(number, (transfer, now));
         Progress { transfers: self.clone(), number, logged: now }
     }
+}
+
+/// What this node does with a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Sending,
+    Receiving,
 }
 
 /// See [`SnapshotTransfers::keep`].
@@ -381,8 +388,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_transfer_is_listed_until_it_is_done_or_given_up() {
         let transfers = SnapshotTransfers::default();
-        let mut sent = transfers.begin(2, 0, true, "T1-N1-5", 100);
-        let received = transfers.begin(3, 0, false, "T1-N3-7", 50);
+        let mut sent = transfers.begin(2, 0, Direction::Sending, "T1-N1-5", 100);
+        let received = transfers.begin(3, 0, Direction::Receiving, "T1-N3-7", 50);
         sent.advance(40, 40);
         sent.broke();
         let [first, _] = &transfers.list()[..] else { panic!("{:?}", transfers.list()) };

@@ -31,16 +31,26 @@ pub(crate) fn remove(store: &Path) -> Result<(), OpenError> {
     removed.map_err(|e| OpenError::io(store, "removing the segments of the log", e))
 }
 
+/// What may be done with the segments.
+#[derive(Clone, Copy)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
 /// Opens the segments of a directory of this format; `None` if nothing is left of them.
 pub(crate) fn open<C: RaftTypeConfig>(
     store: &Path,
     format: u32,
-    read_only: bool,
+    access: Access,
 ) -> Result<Option<LogStore<C>>, OpenError> {
     let mut options = LogOptions::default();
     options.create_if_missing = false;
     options.demand_evidence = format >= EVIDENCE;
-    let open = if read_only { LogStore::open_read_only } else { LogStore::open };
+    let open = match access {
+        Access::ReadOnly => LogStore::open_read_only,
+        Access::ReadWrite => LogStore::open,
+    };
     match when_free(|| open(&dir(store), options.clone())) {
         Err(LogError::Missing { .. }) => Ok(None),
         opened => opened.map(Some).map_err(|error| OpenError::of_log(store, error)),

@@ -121,13 +121,21 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Starts HTTP/2 on a connection, without waiting for the peer. With `pings`, the connection breaks if the peer does
-/// not answer regular pings.
+/// How a connection notices that its peer has gone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeepAlive {
+    /// The peer must answer regular pings of HTTP/2.
+    Pings,
+    /// The peer's kernel must acknowledge data: see [`bulk`].
+    Tcp,
+}
+
+/// Starts HTTP/2 on a connection, without waiting for the peer.
 pub(crate) async fn http2<B>(
     target: &str,
     stream: Connection,
     options: &HttpOptions,
-    pings: bool,
+    keep_alive: KeepAlive,
 ) -> Result<(http2::SendRequest<B>, OpenConnection), NetworkError>
 where
     B: Body + Send + Unpin + 'static,
@@ -140,7 +148,7 @@ where
         .initial_stream_window_size(options.stream_window)
         .initial_connection_window_size(options.connection_window)
         .max_frame_size(HTTP2_FRAME_BYTES)
-        .keep_alive_interval(pings.then_some(options.keep_alive_interval))
+        .keep_alive_interval((keep_alive == KeepAlive::Pings).then_some(options.keep_alive_interval))
         .keep_alive_timeout(options.keep_alive_timeout)
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
@@ -198,14 +206,17 @@ pub(crate) async fn open_stream<NID: NodeId>(
     if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
     }
-    let bulk = matches!(kind, StreamKind::Append | StreamKind::Snapshot);
+    let keep_alive = match kind {
+        StreamKind::Control => KeepAlive::Pings,
+        StreamKind::Append | StreamKind::Snapshot => KeepAlive::Tcp,
+    };
     let mut small_buffer = None;
-    if bulk {
+    if keep_alive == KeepAlive::Tcp {
         let silence = options.keep_alive_interval + options.keep_alive_timeout;
         small_buffer =
             bulk::prepare(&stream, silence, round_trip).map_err(|e| NetworkError::unreachable(name, &e))?;
     }
-    let (mut sender, connection) = http2(name, stream, options, !bulk).await?;
+    let (mut sender, connection) = http2(name, stream, options, keep_alive).await?;
     let opening = async {
         let response = sender.send_request(request).await.map_err(|e| no_node(name, &e))?;
         if !response.status().is_success() {

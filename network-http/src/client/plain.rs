@@ -11,7 +11,7 @@ use hyper::client::conn::http2;
 use openraft_adapters::NetworkError;
 use openraft_engine::HumanTime;
 
-use super::connect::{self, OpenConnection};
+use super::connect::{self, KeepAlive, OpenConnection};
 use super::dialer::Dialer;
 use crate::lock;
 use crate::options::HttpOptions;
@@ -79,7 +79,7 @@ impl PlainRequest<'_> {
             None => {
                 let stream = dialer.for_http2().dial(address).await;
                 let stream = stream.map_err(|reason| NetworkError::unreachable_because(target, reason))?;
-                let (sender, connection) = connect::http2(target, stream, options, true).await?;
+                let (sender, connection) = connect::http2(target, stream, options, KeepAlive::Pings).await?;
                 IdleConnection { sender, _connection: connection }
             }
         };

@@ -34,6 +34,14 @@ enum ControlSlot<C: RaftTypeConfig> {
     Open(Arc<Control<C>>),
 }
 
+/// Where an address of the peer comes from.
+#[derive(Clone, Copy)]
+enum AddressSource {
+    Membership,
+    /// See [`HttpNetwork::look_also_at`](crate::HttpNetwork::look_also_at).
+    Operator,
+}
+
 /// How many connections there are for appends. The number of a group decides which one it uses.
 const APPEND_CONNECTIONS: usize = 2;
 
@@ -46,8 +54,8 @@ pub(crate) struct Route<C: RaftTypeConfig> {
     pub(crate) name: String,
     pub(crate) outage: Arc<Outage>,
     pub(crate) counters: Arc<Counters>,
-    /// Whether the next attempt uses the address that an operator has given, and not `address`.
-    look_elsewhere: AtomicBool,
+    /// Which address the next attempt uses.
+    next_address: Mutex<AddressSource>,
     control: Mutex<ControlSlot<C>>,
     /// The connections for appends. They close when no stream uses them.
     appends: [Mutex<Weak<AppendConnection<C>>>; APPEND_CONNECTIONS],
@@ -70,7 +78,7 @@ impl<C: RaftTypeConfig> Route<C> {
             node_id,
             address,
             name,
-            look_elsewhere: AtomicBool::new(false),
+            next_address: Mutex::new(AddressSource::Membership),
             control: Mutex::new(ControlSlot::None),
             appends: Default::default(),
             line_is_fast: AtomicBool::new(false),
@@ -123,13 +131,18 @@ impl<C: RaftTypeConfig> Route<C> {
     async fn try_open(&self, kind: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
         let elsewhere = lock(&self.shared.elsewhere).get(&self.node_id).cloned();
         let elsewhere = elsewhere.filter(|address| *address != self.address);
-        let other = elsewhere.filter(|_| self.look_elsewhere.load(Ordering::Relaxed));
-        let result = match &other {
-            Some(address) => self.open_at(&describe(&self.node_id, address), address, kind, body).await,
-            None => self.open_at(&self.name, &self.address, kind, body).await,
+        let source = *lock(&self.next_address);
+        let (result, used, other) = match (source, elsewhere) {
+            (AddressSource::Operator, Some(address)) => {
+                let result = self.open_at(&describe(&self.node_id, &address), &address, kind, body).await;
+                (result, AddressSource::Operator, AddressSource::Membership)
+            }
+            _ => {
+                let result = self.open_at(&self.name, &self.address, kind, body).await;
+                (result, AddressSource::Membership, AddressSource::Operator)
+            }
         };
-        // After a failure the next attempt is made at the other address, if there is one.
-        self.look_elsewhere.store(result.is_ok() == other.is_some(), Ordering::Relaxed);
+        *lock(&self.next_address) = if result.is_ok() { used } else { other };
         result
     }
 

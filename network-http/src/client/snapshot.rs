@@ -22,7 +22,7 @@ use super::peer::Peer;
 use super::sent::SentPart;
 use crate::body::{FrameBody, Piece, ReadFrameError};
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
-use crate::transfers::Progress;
+use crate::transfers::{Direction, Progress};
 use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError, handshake};
 
@@ -89,7 +89,7 @@ async fn send<C: RaftTypeConfig>(
     let mut progress = peer.route.transfers().begin(
         connection.link.peer.node_id,
         peer.group,
-        true,
+        Direction::Sending,
         &header.meta.snapshot_id,
         source.len(),
     );

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::lock;
-use crate::transfers::{KeptBytes, Progress, SnapshotTransfers};
+use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::snapshot_content::SnapshotContent;
 
 /// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
@@ -164,7 +164,8 @@ impl<C: RaftTypeConfig> Intake<C> {
         }
         let sink = core.begin_snapshot(header.clone()).await?;
         let id = &header.meta.snapshot_id;
-        let progress = self.transfers.begin(header.from.node_id, transfer.group, false, id, length);
+        let progress =
+            self.transfers.begin(header.from.node_id, transfer.group, Direction::Receiving, id, length);
         let content = SnapshotContent::new(length);
         Ok(ReceivedPart { from: header.from, meta: header.meta.clone(), content, progress, sink })
     }

@@ -57,6 +57,14 @@ pub(crate) struct Queue {
     work: Condvar,
 }
 
+/// What [`Queue::take`] does while there are no writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenEmpty {
+    Block,
+    /// It returns [`Taken::Idle`].
+    Idle,
+}
+
 /// The result of [`Queue::take`].
 pub(crate) enum Taken {
     Submissions(Vec<Submission>),
@@ -95,15 +103,14 @@ impl Queue {
         Pending(receiver)
     }
 
-    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes` together. While
-    /// there are no writes, blocks; with `idle`, returns [`Taken::Idle`] instead.
-    pub(crate) fn take(&self, bytes: u64, count: usize, idle: bool) -> Taken {
+    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes` together.
+    pub(crate) fn take(&self, bytes: u64, count: usize, when_empty: WhenEmpty) -> Taken {
         let mut state = self.lock();
         while state.items.is_empty() {
             if state.closed {
                 return Taken::Closed;
             }
-            if idle {
+            if when_empty == WhenEmpty::Idle {
                 return Taken::Idle;
             }
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);

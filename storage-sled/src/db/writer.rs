@@ -26,7 +26,7 @@ use openraft_adapters::{IoFlushed, StorageError, panic_text};
 
 use super::evidence::{Evidence, Latest};
 use super::metrics::Counters;
-use super::queue::{Submission, Taken, Work, Write};
+use super::queue::{Submission, Taken, WhenEmpty, Work, Write};
 use super::shared::{Frozen, Limits, SharedStore};
 use super::tally::Tally;
 use super::{format, old_data};
@@ -98,7 +98,8 @@ impl Writer {
     /// Runs until the store is closed.
     pub(crate) fn run(mut self) {
         loop {
-            match self.shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, self.old_data) {
+            let when_empty = if self.old_data { WhenEmpty::Idle } else { WhenEmpty::Block };
+            match self.shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, when_empty) {
                 Taken::Submissions(submissions) => self.guarded(submissions),
                 Taken::Idle => {
                     // If this fails, the queue keeps the error, and the next round returns it.
@@ -282,7 +283,9 @@ pub(crate) fn refuse_after(shared: &SharedStore, cause: &StorageError) {
 }
 
 fn refuse(shared: &SharedStore, cause: &StorageError) {
-    while let Taken::Submissions(submissions) = shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, false) {
+    while let Taken::Submissions(submissions) =
+        shared.queue.take(ROUND_BYTES, ROUND_SUBMISSIONS, WhenEmpty::Block)
+    {
         let completions = submissions.into_iter().filter_map(|submission| submission.flushed);
         completions.for_each(|completion| complete(completion, Err(cause.clone())));
     }

@@ -16,7 +16,7 @@ use crate::directory::disk::Disk;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{EVIDENCE, Marker, Stage};
 use crate::directory::names;
-use crate::segments;
+use crate::segments::{self, Access};
 use crate::snapshot::dir as snapshot_dir;
 
 /// What the rest of a directory says of the content of its lost database.
@@ -35,7 +35,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
         cause: &str,
     ) -> Result<Self, OpenError> {
         let refused = |more: String| OpenError::damaged(dir, format!("{cause}, and {more}"));
-        let logs = segments::open::<C>(dir, marker.format, true)?;
+        let logs = segments::open::<C>(dir, marker.format, Access::ReadOnly)?;
         if logs.is_none() && marker.format < EVIDENCE {
             return Err(refused(format!("the directory {} is empty or gone", names::LOG)));
         }

@@ -31,10 +31,11 @@ use crate::directory::marker::{EVIDENCE, Marker, SEGMENTS, SNAPSHOT_FILES, Stage
 use crate::directory::{aside, files, names};
 use crate::handle::Handle;
 use crate::identity::IdentityState;
+use crate::legacy;
+use crate::segments::{self, Access};
 use crate::snapshot::dir::FoundSnapshots;
 use crate::snapshot::{SnapshotRegistry, dir as snapshot_dir};
 use crate::store::SledStore;
-use crate::{legacy, segments};
 
 /// Who opens the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +93,7 @@ impl Opening {
         let is_set_back = !found.is_empty();
         found.append(&mut snapshots.damage);
 
-        let (sizes, is_copy) = (self.sizes(), db.is_copy());
+        let sizes = self.sizes();
         let Self { dir, disk, lock, marker, opener, .. } = self;
         tracing::info!(dir = %dir.display(), id = %marker.node, store_id = %marker.store, created, "store opened");
         let shared = Arc::new(SharedStore {
@@ -109,7 +110,7 @@ impl Opening {
         });
         let start =
             WriterStart { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
-        let thread = start.spawn(is_copy)?;
+        let thread = start.spawn()?;
         let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
         let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
         Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
@@ -258,7 +259,8 @@ impl Opening {
         if format < SEGMENTS {
             return legacy::upgrade::move_logs(dir, self.place::<C>(db, frozen, temporary)?, db);
         }
-        if let Some(logs) = segments::open(dir, format, frozen.is_some())? {
+        let access = if frozen.is_some() { Access::ReadOnly } else { Access::ReadWrite };
+        if let Some(logs) = segments::open(dir, format, access)? {
             return Ok(logs);
         }
         let loss = format!("the directory {} is empty or gone, with all entries and votes", names::LOG);
@@ -305,8 +307,9 @@ struct WriterStart<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> WriterStart<C> {
     /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when this returns.
-    fn spawn(self, is_copy: bool) -> Result<std::thread::JoinHandle<()>, OpenError> {
+    fn spawn(self) -> Result<std::thread::JoinHandle<()>, OpenError> {
         let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
+        let is_copy = shared.db().is_copy();
         let run: Box<dyn FnOnce() + Send> = match shared.frozen {
             Some(frozen) => Box::new(move || writer::refuse_frozen(&shared, frozen)),
             None if is_copy => Box::new(move || match self.write_when_there_is_room() {

@@ -111,7 +111,7 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
             file.write(&buffer)?;
             // This must come before the manifest, which contains the version.
             shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
-            Ok(StoredSnapshot::new(handle, file.finish(meta)?, false))
+            Ok(StoredSnapshot::new(handle, file.finish(meta)?))
         };
         self.with_file(finish).await
     }

@@ -31,6 +31,15 @@ use dir::FoundGroup;
 use io::{SnapshotOutput, Source};
 use stored::StoredSnapshot;
 
+/// Where a snapshot comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// From this node's own state.
+    Written,
+    /// From another node.
+    Received,
+}
+
 struct SnapshotsState<C: RaftTypeConfig> {
     current: Option<Arc<StoredSnapshot<C>>>,
     /// A snapshot that was received completely, but is not installed yet.
@@ -67,7 +76,7 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     pub(crate) fn new(handle: &Arc<Handle<C>>, found: LiteMap<u64, FoundGroup<C>>) -> Self {
         let mut groups = LiteMap::with_capacity(found.len());
         for (group, FoundGroup { current, number }) in found {
-            let current = current.map(|file| StoredSnapshot::new(handle.clone(), file, true));
+            let current = current.map(|file| StoredSnapshot::new_current(handle.clone(), file));
             let is_lost = current.is_none();
             groups.insert(group, Group::new(current, number + 1, is_lost));
         }
@@ -201,7 +210,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
             match received {
                 None if current => Ok(()),
                 None => refused("it has not been received, or not since the store was opened"),
-                Some(received) => match this.make_current(shared, received, true)? {
+                Some(received) => match this.make_current(shared, received, Origin::Received)? {
                     true => Ok(()),
                     false => refused("the current snapshot covers more"),
                 },
@@ -213,7 +222,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     /// Makes a snapshot of this node's own state the current one, unless the current one covers more.
     pub(crate) async fn keep_written(&self, stored: Arc<StoredSnapshot<C>>) -> Result<(), StorageError> {
         let this = self.clone();
-        self.replace(move |shared| this.make_current(shared, stored, false).map(drop)).await
+        self.replace(move |shared| this.make_current(shared, stored, Origin::Written).map(drop)).await
     }
 
     /// Keeps a received snapshot until it is installed. It replaces one that was received before.
@@ -263,11 +272,11 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         &self,
         shared: &SharedStore,
         stored: Arc<StoredSnapshot<C>>,
-        was_received: bool,
+        origin: Origin,
     ) -> Result<bool, StorageError> {
         let state = &self.of_group.state;
         let stays = |current: &Arc<StoredSnapshot<C>>| {
-            let is_useless = was_received && current.unreadable.load(Ordering::Acquire);
+            let is_useless = origin == Origin::Received && current.unreadable.load(Ordering::Acquire);
             current.meta().last_log_id > stored.meta().last_log_id && !is_useless
         };
         if locked(state).current.as_ref().is_some_and(stays) {

@@ -20,9 +20,16 @@ pub(crate) struct StoredSnapshot<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> StoredSnapshot<C> {
-    pub(crate) fn new(handle: Arc<Handle<C>>, file: SnapshotFile<C>, current: bool) -> Arc<Self> {
-        let (file, current) = (Arc::new(file), AtomicBool::new(current));
-        Arc::new(Self { handle, file, current, unreadable: AtomicBool::new(false) })
+    /// A snapshot that is not the current one yet.
+    pub(crate) fn new(handle: Arc<Handle<C>>, file: SnapshotFile<C>) -> Arc<Self> {
+        Arc::new(Self { handle, file: Arc::new(file), current: false.into(), unreadable: false.into() })
+    }
+
+    /// The snapshot that an opening has found to be the current one.
+    pub(crate) fn new_current(handle: Arc<Handle<C>>, file: SnapshotFile<C>) -> Arc<Self> {
+        let stored = Self::new(handle, file);
+        stored.current.store(true, Ordering::Release);
+        stored
     }
 
     pub(crate) fn meta(&self) -> &SnapshotMetaOf<C> {
