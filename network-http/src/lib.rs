@@ -12,6 +12,7 @@
 //!   `small_file` reads tokens and keys, up to a limit.
 //! - `transfers`: the limits for snapshots, and how far each of them is. `traffic`: counts what is sent to peers.
 //! - `options`: [`HttpOptions`] and [`ServerLimits`], every time and size that can be set.
+//! - `task`: starts tasks.
 //! - `testing`: code that only tests use.
 //!
 //! # On the wire
@@ -65,6 +66,7 @@ mod options;
 mod role;
 mod server;
 mod small_file;
+mod task;
 #[cfg(any(test, feature = "fuzzing"))]
 mod testing;
 mod tls;
@@ -87,36 +89,6 @@ pub use tokens::{TokenHolder, TokenSet};
 pub use traffic::{Distribution, LaneTraffic, PeerTraffic, Traffic};
 pub use transfers::{SnapshotLimits, SnapshotTotals, SnapshotTransfer, SnapshotTransfers};
 pub use wire::{KNOWN_VERSION_HEADER, WIRE_VERSION, frame};
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use futures::future::FutureExt;
-
-/// Locks a mutex, even if another thread has panicked while it held the lock. The values behind these mutexes are
-/// simple, and a panic cannot leave them half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// A task that is aborted when this value is dropped.
-struct OwnedTask(tokio::task::JoinHandle<()>);
-
-impl OwnedTask {
-    fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(spawn(task))
-    }
-}
-
-/// Spawns a task in a box. Tokio's code is then compiled once, and not for every task of every application.
-fn spawn(task: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
-    tokio::spawn(task.boxed())
-}
-
-impl Drop for OwnedTask {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
 
 // The unit tests share their types, because generic code is compiled again for each.
 #[cfg(test)]

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_engine::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::lock;
 use crate::wire::StreamKind;
 
 /// A [`Distribution`] has this many buckets. The last one begins at 2^30: in microseconds, that is 18 minutes.
@@ -22,14 +23,18 @@ const REASONS_MAX: usize = 16;
 #[derive(Clone)]
 pub struct Traffic<NID>(Arc<Mutex<BTreeMap<NID, Arc<Counters>>>>);
 
+// A panic cannot leave what is behind a lock half changed.
+impl<NID> UnwindSafe for Traffic<NID> {}
+impl<NID> RefUnwindSafe for Traffic<NID> {}
+
 impl<NID: NodeId> Traffic<NID> {
     /// The counters for each node to which a connection was ever wanted.
     pub fn list(&self) -> BTreeMap<NID, PeerTraffic> {
-        lock(&self.0).iter().map(|(id, counters)| (*id, counters.read())).collect()
+        self.0.lock().iter().map(|(id, counters)| (*id, counters.read())).collect()
     }
 
     pub(crate) fn of(&self, id: NID) -> Arc<Counters> {
-        lock(&self.0).entry(id).or_default().clone()
+        self.0.lock().entry(id).or_default().clone()
     }
 }
 
@@ -169,7 +174,7 @@ impl Counters {
 
     /// The peer has refused this node, or one of its messages.
     pub(crate) fn refused(&self, reason: &str) {
-        let mut refusals = lock(&self.refusals);
+        let mut refusals = self.refusals.lock();
         let reason = match refusals.len() {
             REASONS_MAX.. if !refusals.contains_key(reason) => "other reasons",
             _ => reason,
@@ -182,7 +187,7 @@ impl Counters {
             control: self.of_kind(StreamKind::Control).read(),
             append: self.of_kind(StreamKind::Append).read(),
             snapshot: self.of_kind(StreamKind::Snapshot).read(),
-            refusals: lock(&self.refusals).clone(),
+            refusals: self.refusals.lock().clone(),
         }
     }
 }

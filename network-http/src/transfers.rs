@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_engine::HumanTime;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
-
-use crate::lock;
 
 /// How often the log says how far a transfer is.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -149,7 +148,7 @@ impl SnapshotTransfers {
 
     /// The snapshots that are on their way now, oldest first.
     pub fn list(&self) -> Vec<SnapshotTransfer> {
-        let state = lock(&self.0.state);
+        let state = self.0.state.lock();
         let aged = |(transfer, begun): &(SnapshotTransfer, Instant)| SnapshotTransfer {
             age: begun.elapsed(),
             ..transfer.clone()
@@ -159,7 +158,7 @@ impl SnapshotTransfers {
 
     /// The sums since the node was started.
     pub fn totals(&self) -> SnapshotTotals {
-        lock(&self.0.state).totals
+        self.0.state.lock().totals
     }
 
     /// Waits until this node may send one more snapshot.
@@ -193,7 +192,7 @@ impl SnapshotTransfers {
     pub(crate) async fn pace(&self, bytes: u64) {
         let Some(rate) = self.rate() else { return };
         let may_leave = {
-            let mut state = lock(&self.0.state);
+            let mut state = self.0.state.lock();
             let now = Instant::now();
             let at = state.next_chunk.map_or(now, |next| next.max(now));
             state.next_chunk = Some(at + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate));
@@ -223,7 +222,7 @@ impl SnapshotTransfers {
             age: Duration::ZERO,
         };
         let now = Instant::now();
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.last += 1;
         let number = state.last;
         state.under_way.insert(number, (transfer, now));
@@ -262,7 +261,7 @@ pub(crate) struct Progress {
 impl Progress {
     /// `bytes` more were sent or received; the transfer is at `offset`.
     pub(crate) fn advance(&mut self, offset: u64, bytes: u64) {
-        let mut state = lock(&self.transfers.0.state);
+        let mut state = self.transfers.0.state.lock();
         let Some((transfer, begun)) = state.under_way.get_mut(&self.number) else { return };
         transfer.bytes = offset;
         transfer.broken = false;
@@ -282,7 +281,7 @@ impl Progress {
 
     /// The connection broke.
     pub(crate) fn broke(&self) {
-        let mut state = lock(&self.transfers.0.state);
+        let mut state = self.transfers.0.state.lock();
         state.totals.breaks += 1;
         if let Some((transfer, _)) = state.under_way.get_mut(&self.number) {
             transfer.breaks += 1;
@@ -296,7 +295,7 @@ impl Progress {
     }
 
     fn end(&self, reason: &dyn fmt::Display) {
-        let mut state = lock(&self.transfers.0.state);
+        let mut state = self.transfers.0.state.lock();
         let Some((transfer, _)) = state.under_way.remove(&self.number) else { return };
         state.totals.given_up += 1;
         drop(state);
@@ -307,7 +306,7 @@ impl Progress {
 
     /// The whole snapshot has arrived.
     pub(crate) fn done(self) {
-        let mut state = lock(&self.transfers.0.state);
+        let mut state = self.transfers.0.state.lock();
         let Some((transfer, begun)) = state.under_way.remove(&self.number) else { return };
         let SnapshotTransfer { peer, snapshot_id, length, breaks, sends, .. } = transfer;
         *(if sends { &mut state.totals.sent } else { &mut state.totals.received }) += 1;

@@ -1,12 +1,13 @@
 //! `Handle`: keeps a store open. Its logs, readers and snapshots each have one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use openraft_adapters::{RaftTypeConfig, StorageError};
 use openraft_log_store::LogStore;
-use openraft_log_store::system::{blocking, locked};
+use openraft_log_store::system::blocking;
+use parking_lot::Mutex;
 
 use crate::db::shared::SharedStore;
 
@@ -23,7 +24,7 @@ pub(crate) struct Handle<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Drop for Handle<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
-        let thread = locked(&self.thread).take();
+        let thread = self.thread.lock().take();
         // If a completion has dropped the last handle, this runs on the writer's thread, which cannot join itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != std::thread::current().id())
             && thread.join().is_err()

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
-use std::sync::Mutex;
 
 use openraft_adapters::engine::{ClusterId, Replica};
 use openraft_adapters::{Identity, RaftTypeConfig, ReplicaOf, StorageError};
-use openraft_log_store::system::locked;
+use parking_lot::Mutex;
 
 use crate::db::format;
 use crate::db::shared::SharedStore;
@@ -80,7 +79,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     }
 
     pub(crate) fn identity(&self) -> Identity<C::NodeId> {
-        let cluster_id = locked(&self.cluster_id).as_ref().filter(|r| r.durable).map(|r| r.value);
+        let cluster_id = self.cluster_id.lock().as_ref().filter(|r| r.durable).map(|r| r.value);
         Identity { cluster_id, ..self.base.clone() }
     }
 
@@ -91,7 +90,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     ) -> Result<ReplicaOf<C>, StorageError> {
         let queue = &shared.queue;
         let (recorded, pending) = {
-            let mut peers = locked(&self.peers);
+            let mut peers = self.peers.lock();
             match peers.get(&peer.node_id) {
                 Some(first) if first.durable => return Ok(first.value),
                 // Writes become durable in order. So when this empty write is durable, the earlier record is too.
@@ -105,7 +104,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             }
         };
         pending.wait().await?;
-        if let Some(first) = locked(&self.peers).get_mut(&peer.node_id) {
+        if let Some(first) = self.peers.lock().get_mut(&peer.node_id) {
             first.durable = true;
         }
         Ok(recorded)
@@ -118,7 +117,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     ) -> Result<(), StorageError> {
         let queue = &shared.queue;
         let pending = {
-            let mut recorded = locked(&self.cluster_id);
+            let mut recorded = self.cluster_id.lock();
             match recorded.as_ref() {
                 Some(first) if first.value != cluster_id => {
                     return Err(StorageError::message(
@@ -137,7 +136,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             }
         };
         pending.wait().await?;
-        if let Some(recorded) = locked(&self.cluster_id).as_mut() {
+        if let Some(recorded) = self.cluster_id.lock().as_mut() {
             recorded.durable = true;
         }
         Ok(())

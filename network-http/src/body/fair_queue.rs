@@ -2,13 +2,11 @@
 //! does not hold up the others.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::lock;
 
 /// How many bytes may wait before a stream must not add to those of others.
 const FULL_BYTES: usize = 64 << 20;
@@ -46,7 +44,7 @@ impl FairQueue {
     /// # Errors
     /// If too much waits. A stream that waits alone is never refused, because its own window limits it.
     pub(crate) fn push(&self, stream: u64, message: Message) -> Result<(), Full> {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         let bytes = size(&message);
         if waiting.bytes + bytes > FULL_BYTES && waiting.order.iter().any(|other| *other != stream) {
             return Err(Full);
@@ -67,7 +65,7 @@ impl FairQueue {
 
     /// Drops the messages of `stream` that are not sent yet.
     pub(crate) fn forget(&self, stream: u64) {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         if let Some(messages) = waiting.streams.remove(&stream) {
             waiting.bytes -= messages.iter().map(|(_, message)| size(message)).sum::<usize>();
             waiting.order.retain(|other| *other != stream);
@@ -76,12 +74,12 @@ impl FairQueue {
 
     /// The next message, from the stream that is next, and since when it waits.
     pub(crate) fn pop(&self) -> Option<(Instant, Message)> {
-        lock(&self.0).pop()
+        self.0.lock().pop()
     }
 
     /// Waits for the next message. Only one task may wait.
     pub(crate) fn poll_pop(&self, context: &Context<'_>) -> Poll<(Instant, Message)> {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         match waiting.pop() {
             Some(message) => Poll::Ready(message),
             None => {
@@ -144,7 +142,7 @@ mod tests {
         queue.forget(1);
         queue.push(1, message(13, 1)).unwrap();
         assert_eq!(names(&queue), [21, 13]);
-        assert_eq!(lock(&queue.0).bytes, 0);
+        assert_eq!(queue.0.lock().bytes, 0);
     }
 
     #[test]

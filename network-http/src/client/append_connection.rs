@@ -2,20 +2,22 @@
 //! the stream that waits for it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use openraft_adapters::{NetworkError, RaftTypeConfig, ReplicaOf};
 use openraft_engine::Replica;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::route::Route;
 use crate::body::FrameBody;
 use crate::body::fair_queue::{FairQueue, Full, Message};
+use crate::task;
 use crate::wire::StreamKind;
 use crate::wire::frame::Frame;
-use crate::{OwnedTask, lock};
 
 /// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.
 type Arrival<NID> = Result<(Replica<NID>, Frame), NetworkError>;
@@ -26,7 +28,7 @@ pub(crate) struct AppendConnection<C: RaftTypeConfig> {
     next_id: AtomicU64,
     next_stream: AtomicU64,
     /// Serves the connection, which ends with it.
-    task: Mutex<Option<OwnedTask>>,
+    task: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 struct ConnectionState<C: RaftTypeConfig> {
@@ -65,7 +67,7 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
         let expected =
             Expected { streams: BTreeMap::new(), messages: BTreeMap::new(), bytes: 0, last_answer: None };
         let shared = Arc::new(ConnectionState { outbound, expected: Mutex::new(Ok(expected)) });
-        let task = OwnedTask::spawn(run(route.clone(), shared.clone()));
+        let task = task::spawn_owned(run(route.clone(), shared.clone()));
         Arc::new(Self {
             shared,
             next_id: AtomicU64::new(1),
@@ -75,7 +77,7 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        lock(&self.shared.expected).is_ok()
+        self.shared.expected.lock().is_ok()
     }
 
     /// Adds a stream.
@@ -85,7 +87,9 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
     pub(super) fn join(self: Arc<Self>) -> Result<ConnectionShare<C>, NetworkError> {
         let (sender, answers) = mpsc::unbounded_channel();
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
-        lock(&self.shared.expected)
+        self.shared
+            .expected
+            .lock()
             .as_mut()
             .map_err(|error| error.clone())?
             .streams
@@ -116,7 +120,7 @@ impl<C: RaftTypeConfig> ConnectionShare<C> {
     /// If too much waits already. If the connection has ended, [`answers`](ConnectionShare::answers) says why.
     pub(super) fn send(&self, id: u64, bytes: u64, message: Message) -> Result<u64, Full> {
         let shared = &self.connection.shared;
-        let others = match &mut *lock(&shared.expected) {
+        let others = match &mut *shared.expected.lock() {
             Ok(expected) => expected.expect(id, Expecting { stream: self.stream, bytes }),
             Err(_) => return Ok(0),
         };
@@ -126,7 +130,7 @@ impl<C: RaftTypeConfig> ConnectionShare<C> {
 
     /// Whether an answer to any stream has come since this time.
     pub(super) fn has_answered_since(&self, time: Instant) -> bool {
-        match &*lock(&self.connection.shared.expected) {
+        match &*self.connection.shared.expected.lock() {
             Ok(expected) => expected.last_answer.is_some_and(|last| last > time),
             Err(_) => false,
         }
@@ -134,7 +138,7 @@ impl<C: RaftTypeConfig> ConnectionShare<C> {
 
     /// Ends the connection for all its streams.
     pub(super) fn end_connection(&self, error: &NetworkError) {
-        lock(&self.connection.task).take();
+        self.connection.task.lock().take();
         self.connection.shared.end(error);
     }
 }
@@ -142,7 +146,7 @@ impl<C: RaftTypeConfig> ConnectionShare<C> {
 impl<C: RaftTypeConfig> Drop for ConnectionShare<C> {
     fn drop(&mut self) {
         let shared = &self.connection.shared;
-        if let Ok(expected) = &mut *lock(&shared.expected) {
+        if let Ok(expected) = &mut *shared.expected.lock() {
             expected.forget(self.stream);
         }
         shared.outbound.forget(self.stream);
@@ -190,7 +194,7 @@ impl<C: RaftTypeConfig> Expected<C> {
 impl<C: RaftTypeConfig> ConnectionState<C> {
     /// Tells all streams that there will be no more answers, and why.
     fn end(&self, error: &NetworkError) {
-        let ended = std::mem::replace(&mut *lock(&self.expected), Err(error.clone()));
+        let ended = std::mem::replace(&mut *self.expected.lock(), Err(error.clone()));
         for stream in ended.into_iter().flat_map(|expected| expected.streams.into_values()) {
             let _ = stream.answers.send(Err(error.clone()));
         }
@@ -209,7 +213,7 @@ async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<ConnectionStat
                 if let Some(buffer) = link.small_buffer.take_if(|_| route.line_is_fast()) {
                     buffer.enlarge();
                 }
-                match &mut *lock(&shared.expected) {
+                match &mut *shared.expected.lock() {
                     Ok(expected) => expected.answer(link.peer, frame),
                     Err(_) => return,
                 }

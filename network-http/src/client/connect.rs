@@ -1,6 +1,6 @@
 //! Opens a stream on a new connection: starts HTTP/2, and does the handshake.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{AUTHORIZATION, HeaderValue};
@@ -11,12 +11,12 @@ use hyper::rt::Executor;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use openraft_adapters::{Identity, NetworkError};
 use openraft_engine::{ClusterVersion, NodeId, Replica};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::bulk;
 use crate::body::{FrameBody, FrameReader};
-use crate::lock;
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
 use crate::traffic::Counters;
@@ -103,7 +103,7 @@ where
     F: Future + Send + 'static,
 {
     fn execute(&self, task: F) {
-        let mut tasks = lock(&self.0);
+        let mut tasks = self.0.lock();
         // Each request starts a task, and the set keeps the memory of a finished one until it is taken out.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(async {
@@ -117,7 +117,7 @@ pub(crate) struct OpenConnection(Tasks);
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        lock(&self.0.0).abort_all();
+        self.0.0.lock().abort_all();
     }
 }
 

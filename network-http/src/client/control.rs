@@ -3,24 +3,26 @@
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use openraft_adapters::{NetworkError, RaftTypeConfig, ReplicaOf};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::connect::Link;
 use super::outage::Outage;
 use super::route::Route;
 use crate::body::{FrameBody, Piece};
+use crate::task;
 use crate::traffic::Counters;
 #[cfg(feature = "next-release")]
 use crate::wire::FIRST_GROUP;
 use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::{self, StreamKind, WireError, handshake};
-use crate::{OwnedTask, lock};
 
 /// The requests that wait for an answer, by their ids; or why there will be no more answers.
 type Waiting = Result<BTreeMap<u64, oneshot::Sender<Result<Frame, NetworkError>>>, NetworkError>;
@@ -31,7 +33,7 @@ pub(crate) struct Control<C: RaftTypeConfig> {
     peer: ReplicaOf<C>,
     outbound: mpsc::Sender<Piece>,
     next_id: AtomicU64,
-    _reader: OwnedTask,
+    _reader: AbortOnDropHandle<()>,
     _config: PhantomData<C>,
 }
 
@@ -56,14 +58,14 @@ impl<C: RaftTypeConfig> Control<C> {
             peer: link.peer,
             outbound,
             next_id: AtomicU64::new(1),
-            _reader: OwnedTask::spawn(read(link, shared.clone())),
+            _reader: task::spawn_owned(read(link, shared.clone())),
             shared,
             _config: PhantomData,
         }))
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        lock(&self.shared.waiting).is_ok()
+        self.shared.waiting.lock().is_ok()
     }
 
     /// Sends the made-up message, which has no answer.
@@ -84,7 +86,7 @@ impl<C: RaftTypeConfig> Control<C> {
         let name = &self.shared.name;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        lock(&self.shared.waiting).as_mut().map_err(|error| error.clone())?.insert(id, sender);
+        self.shared.waiting.lock().as_mut().map_err(|error| error.clone())?.insert(id, sender);
         let _remove = RemoveOnDrop { shared: &self.shared, id };
         let begun = Instant::now();
         let frame = frame::encode_small(group, kind, id, payload);
@@ -121,7 +123,7 @@ struct RemoveOnDrop<'a> {
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        if let Ok(waiting) = &mut *lock(&self.shared.waiting) {
+        if let Ok(waiting) = &mut *self.shared.waiting.lock() {
             waiting.remove(&self.id);
         }
     }
@@ -138,7 +140,7 @@ impl ControlShared {
 
     /// Answers all waiting requests with this error, and all later ones too.
     fn fail(&self, error: NetworkError) {
-        let ended = std::mem::replace(&mut *lock(&self.waiting), Err(error.clone()));
+        let ended = std::mem::replace(&mut *self.waiting.lock(), Err(error.clone()));
         if let Ok(waiting) = ended {
             self.counters.of_kind(StreamKind::Control).broke();
             self.outage.broke(Instant::now(), &error);
@@ -154,7 +156,7 @@ async fn read<NID>(mut link: Link<NID>, shared: Arc<ControlShared>) {
     loop {
         match link.reader.next().await {
             Ok(Some(frame)) => {
-                let Ok(waiting) = &mut *lock(&shared.waiting) else { break };
+                let Ok(waiting) = &mut *shared.waiting.lock() else { break };
                 // If no request waits for this answer, it came after the deadline.
                 if let Some(sender) = waiting.remove(&frame.request_id) {
                     let _ = sender.send(Ok(frame));

@@ -30,7 +30,7 @@ mod troubles;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use http::HeaderValue;
@@ -41,10 +41,10 @@ use openraft_adapters::{
     codec,
 };
 use openraft_engine::{BasicNode, ClusterVersion, Replica};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::lock;
 use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Tls;
 use crate::tokens::TokenSet;
@@ -104,16 +104,16 @@ impl<C: RaftTypeConfig> SharedClient<C> {
     }
 
     fn dialer(&self) -> Dialer {
-        lock(&self.dialer).clone()
+        self.dialer.lock().clone()
     }
 
     fn authorization(&self) -> Option<HeaderValue> {
-        lock(&self.tokens).as_ref().map(TokenSet::authorization)
+        self.tokens.lock().as_ref().map(TokenSet::authorization)
     }
 
     /// The route to `target` at `address`. There is one as long as any group uses it.
     fn route(self: &Arc<Self>, target: C::NodeId, address: String) -> Arc<Route<C>> {
-        let mut routes = lock(&self.routes);
+        let mut routes = self.routes.lock();
         let key = (target, address);
         if let Some(route) = routes.get(&key).and_then(Weak::upgrade) {
             return route;
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> SharedClient<C> {
         routes.retain(|_, route| route.strong_count() > 0);
         let route = Route::new(self.clone(), key.0, key.1.clone());
         routes.insert(key.clone(), Arc::downgrade(&route));
-        let mut outages = lock(&self.outages);
+        let mut outages = self.outages.lock();
         outages.retain(|_, outage| outage.strong_count() > 0);
         outages.insert(key, Arc::downgrade(&route.outage));
         route
@@ -201,7 +201,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     /// Sends the first of `tokens` with every request and stream, from the next one on.
     #[must_use]
     pub fn with_tokens(self, tokens: TokenSet) -> Self {
-        *lock(&self.shared.tokens) = Some(tokens);
+        *self.shared.tokens.lock() = Some(tokens);
         self
     }
 
@@ -220,7 +220,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
 
     fn change_dialer(self, change: impl FnOnce(Dialer) -> Dialer) -> Self {
         let changed = change(self.dialer());
-        *lock(&self.shared.dialer) = changed;
+        *self.shared.dialer.lock() = changed;
         self
     }
 
@@ -232,7 +232,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     /// Sends snapshots within the limits of `transfers`, from the next one on.
     #[must_use]
     pub fn with_transfers(self, transfers: SnapshotTransfers) -> Self {
-        *lock(&self.shared.transfers) = transfers;
+        *self.shared.transfers.lock() = transfers;
         self
     }
 
@@ -241,7 +241,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     /// checks, as always, that the right node answers.
     pub fn look_also_at<'a>(&self, nodes: impl IntoIterator<Item = (&'a C::NodeId, &'a C::Node)>) {
         let found = nodes.into_iter().map(|(id, node)| (*id, (self.shared.address)(node)));
-        *lock(&self.shared.elsewhere) = found.collect();
+        *self.shared.elsewhere.lock() = found.collect();
     }
 
     /// A handle that lists the peers that cannot be reached, or that refuse messages.

@@ -2,16 +2,16 @@
 //! it is back.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_adapters::NetworkError;
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::lock;
 use crate::options::HttpOptions;
 use crate::wire::handshake::Refusal;
 
@@ -65,7 +65,7 @@ impl Outage {
     /// # Errors
     /// The error of the last attempt, if it is too soon for another.
     pub(crate) fn gate(&self, now: Instant) -> Result<(), NetworkError> {
-        match &lock(&self.state).pause {
+        match &self.state.lock().pause {
             Some((until, error)) if now < *until => Err(error.clone()),
             _ => Ok(()),
         }
@@ -73,7 +73,7 @@ impl Outage {
 
     /// A connection was made, and the peer has accepted this node.
     pub(crate) fn up(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.failures = 0;
         state.pause = None;
         state.trouble = None;
@@ -97,7 +97,7 @@ impl Outage {
 
     /// An attempt to connect failed.
     pub(crate) fn failed(&self, now: Instant, error: &NetworkError) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let longest = self.min.saturating_mul(1 << state.failures.min(16)).min(self.max);
         state.failures = state.failures.saturating_add(1);
         let pause = longest.mul_f64(state.chance.random_range(0.5..=1.0));
@@ -114,7 +114,7 @@ impl Outage {
     /// The peer has refused this node. Returns the error for the caller that wanted the connection.
     pub(crate) fn refused(&self, now: Instant, refusal: Refusal) -> NetworkError {
         let error = NetworkError::Refused { target: self.target.clone(), reason: refusal.reason.clone() };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let shortest = if refusal.lasting { self.refused } else { self.min };
         let pause = shortest.mul_f64(state.chance.random_range(1.0..=2.0));
         state.pause = Some((now + pause, error.clone()));
@@ -128,19 +128,19 @@ impl Outage {
 
     /// Why this node cannot exchange messages with the peer; `None` if it can.
     pub(crate) fn trouble(&self) -> Option<NetworkError> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.trouble.clone().or_else(|| state.rejected.values().next().cloned())
     }
 
     /// Like [`trouble`](Self::trouble), without what the peer rejects in other groups than this one.
     pub(crate) fn trouble_of(&self, group: u64) -> Option<NetworkError> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.trouble.clone().or_else(|| state.rejected.get(&group).cloned())
     }
 
     /// The peer is connected, but rejects the messages of this group.
     pub(crate) fn rejected(&self, group: u64, error: &NetworkError) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.rejected.get(&group) != Some(error) {
             tracing::warn!(target = self.target, group, %error, "a peer rejects the messages of this node");
             state.rejected.insert(group, error.clone());
@@ -149,7 +149,7 @@ impl Outage {
 
     /// The peer accepts the messages of this group again.
     pub(crate) fn accepted_again(&self, group: u64) {
-        if lock(&self.state).rejected.remove(&group).is_some() {
+        if self.state.lock().rejected.remove(&group).is_some() {
             tracing::info!(target = self.target, group, "the peer accepts the messages of this node again");
         }
     }
@@ -157,7 +157,7 @@ impl Outage {
     /// An open connection has broken. There is a short pause before the next attempt: otherwise a peer that accepts
     /// every connection and then breaks it would be tried again without end.
     pub(crate) fn broke(&self, now: Instant, error: &NetworkError) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let pause = self.min.mul_f64(state.chance.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         tracing::debug!(target = self.target, %error, "a connection to the peer broke");
@@ -178,7 +178,7 @@ impl Drop for Acceptance {
     /// This node sends the replica nothing more, for example because it has left the group. Nothing else would end the rejection.
     fn drop(&mut self) {
         if *self.rejecting.get_mut() {
-            lock(&self.outage.state).rejected.remove(&self.group);
+            self.outage.state.lock().rejected.remove(&self.group);
         }
     }
 }

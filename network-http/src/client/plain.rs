@@ -1,7 +1,6 @@
 //! Plain requests between nodes: a connection, a request and its answer.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +9,10 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use openraft_adapters::NetworkError;
 use openraft_engine::HumanTime;
+use parking_lot::Mutex;
 
 use super::connect::{self, KeepAlive, OpenConnection};
 use super::dialer::Dialer;
-use crate::lock;
 use crate::options::HttpOptions;
 use crate::wire::addressing::NodeName;
 use crate::wire::{VERSION_HEADER, WIRE_VERSION};
@@ -47,11 +46,11 @@ pub(super) struct Connections(Mutex<BTreeMap<String, IdleConnection>>);
 
 impl Connections {
     fn take(&self, address: &str) -> Option<IdleConnection> {
-        lock(&self.0).remove(address).filter(|idle| !idle.sender.is_closed())
+        self.0.lock().remove(address).filter(|idle| !idle.sender.is_closed())
     }
 
     fn give_back(&self, address: &str, idle: IdleConnection) {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, idle| !idle.sender.is_closed());
         all.insert(address.to_owned(), idle);
     }

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_engine::HumanTime;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::lock;
+use crate::task;
 
 /// Finds the socket addresses of a node.
 ///
@@ -114,7 +115,7 @@ impl Lookups {
             return Ok(vec![address]);
         }
         let Lookup { begun, mut result } = {
-            let mut known = lock(&self.known);
+            let mut known = self.known.lock();
             match known.answers.get(address) {
                 Some(answer) if !answer.failed && answer.at.elapsed() < FRESH => {
                     return Ok(answer.found.clone());
@@ -130,7 +131,7 @@ impl Lookups {
             Ok(None) => "the lookup was aborted".to_owned(),
             Err(_) => no_answer(within),
         };
-        if let Some(answer) = lock(&self.known).answers.get(address) {
+        if let Some(answer) = self.known.lock().answers.get(address) {
             return Ok(answer.found.clone());
         }
         Err(format!(
@@ -149,13 +150,13 @@ impl Lookups {
         let lookup = Lookup { begun: Instant::now(), result };
         known.running.insert(address.to_owned(), lookup.clone());
         let (resolver, known, address) = (self.resolver.clone(), self.known.clone(), address.to_owned());
-        crate::spawn(async move {
+        task::spawn(async move {
             let result = match timeout(LONGEST, resolver.resolve(&address)).await {
                 Ok(Ok(found)) if found.is_empty() => Err("it has no address".to_owned()),
                 Ok(found) => found.map_err(|error| error.to_string()),
                 Err(_) => Err(no_answer(LONGEST)),
             };
-            lock(&known).ended(address, result.as_deref().ok());
+            known.lock().ended(address, result.as_deref().ok());
             report.send_replace(Some(result));
         });
         lookup
@@ -163,12 +164,12 @@ impl Lookups {
 
     /// Whether `address` needs no lookup, or one has answered.
     pub(crate) fn knows(&self, address: &str) -> bool {
-        address.parse::<SocketAddr>().is_ok() || lock(&self.known).answers.contains_key(address)
+        address.parse::<SocketAddr>().is_ok() || self.known.lock().answers.contains_key(address)
     }
 
     /// No connection to `address` came about: the next attempt asks the resolver again.
     pub(crate) fn failed(&self, address: &str) {
-        if let Some(answer) = lock(&self.known).answers.get_mut(address) {
+        if let Some(answer) = self.known.lock().answers.get_mut(address) {
             answer.failed = true;
         }
     }
@@ -302,7 +303,7 @@ mod tests {
     #[tokio::test]
     async fn a_table_answers_for_the_names_in_it_and_no_one_is_asked_about_numbers() {
         let there = SocketAddr::from(([10, 0, 0, 7], 7000));
-        let lookups = Lookups::new(Arc::new(BTreeMap::from([("shop-1:7000".to_owned(), there)])));
+        let lookups = Lookups::new(Arc::new(maplit::btreemap! {"shop-1:7000".to_owned() => there}));
         assert_eq!(lookups.resolve("shop-1:7000", FRESH).await, Ok(vec![there]));
         assert!(lookups.resolve("shop-2:7000", FRESH).await.unwrap_err().contains("not in the table"));
         let numbers = SocketAddr::from(([127, 0, 0, 1], 9));

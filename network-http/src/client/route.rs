@@ -1,7 +1,7 @@
 //! The route to one peer: its address, its connections, and whether it can be reached. All groups share it.
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use openraft_adapters::{NetworkError, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::append_connection::AppendConnection;
@@ -18,7 +19,6 @@ use super::outage::Outage;
 use super::plain::PlainRequest;
 use super::{SharedClient, bulk, describe};
 use crate::body::FrameBody;
-use crate::lock;
 use crate::traffic::Counters;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::repair::{Decoded, RepairRequest, Wanted};
@@ -92,7 +92,7 @@ impl<C: RaftTypeConfig> Route<C> {
 
     /// The limits for the snapshots that this node sends, on all routes together.
     pub(crate) fn transfers(&self) -> SnapshotTransfers {
-        lock(&self.shared.transfers).clone()
+        self.shared.transfers.lock().clone()
     }
 
     /// Opens a stream on a new connection, and notes whether this succeeded.
@@ -129,9 +129,9 @@ impl<C: RaftTypeConfig> Route<C> {
     }
 
     async fn try_open(&self, kind: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
-        let elsewhere = lock(&self.shared.elsewhere).get(&self.node_id).cloned();
+        let elsewhere = self.shared.elsewhere.lock().get(&self.node_id).cloned();
         let elsewhere = elsewhere.filter(|address| *address != self.address);
-        let source = *lock(&self.next_address);
+        let source = *self.next_address.lock();
         let (result, used, other) = match (source, elsewhere) {
             (AddressSource::Operator, Some(address)) => {
                 let result = self.open_at(&describe(&self.node_id, &address), &address, kind, body).await;
@@ -142,7 +142,7 @@ impl<C: RaftTypeConfig> Route<C> {
                 (result, AddressSource::Membership, AddressSource::Operator)
             }
         };
-        *lock(&self.next_address) = if result.is_ok() { used } else { other };
+        *self.next_address.lock() = if result.is_ok() { used } else { other };
         result
     }
 
@@ -208,7 +208,7 @@ impl<C: RaftTypeConfig> Route<C> {
     /// waiting: otherwise a caller with a short deadline would never get a connection that is slow to open.
     pub(crate) async fn control(self: &Arc<Self>) -> Result<Arc<Control<C>>, NetworkError> {
         let opening = {
-            let mut slot = lock(&self.control);
+            let mut slot = self.control.lock();
             match &*slot {
                 ControlSlot::Open(control) if control.is_open() && self.knows_the_version() => {
                     return Ok(control.clone());
@@ -229,7 +229,7 @@ impl<C: RaftTypeConfig> Route<C> {
         let peer = self.clone();
         let attempt = tokio::spawn(async move {
             let result = Control::open(&peer).await;
-            *lock(&peer.control) = match &result {
+            *peer.control.lock() = match &result {
                 Ok(control) => ControlSlot::Open(control.clone()),
                 Err(_) => ControlSlot::None,
             };
@@ -251,7 +251,7 @@ impl<C: RaftTypeConfig> Route<C> {
     /// # Errors
     /// If the last attempt to connect has failed and it is too soon for another.
     pub(crate) fn appends(self: &Arc<Self>, group: u64) -> Result<Arc<AppendConnection<C>>, NetworkError> {
-        let mut slot = lock(&self.appends[group as usize % APPEND_CONNECTIONS]);
+        let mut slot = self.appends[group as usize % APPEND_CONNECTIONS].lock();
         if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.knows_the_version()) {
             return Ok(connection);
         }

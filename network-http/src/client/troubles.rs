@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, Weak};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft_adapters::NetworkError;
 use openraft_engine::NodeId;
+use parking_lot::Mutex;
 
 use super::outage::Outage;
-use crate::lock;
 
 pub(super) type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>;
 
@@ -18,17 +19,21 @@ pub(super) type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>
 #[derive(Clone)]
 pub struct Troubles<NID>(pub(super) Outages<NID>);
 
+// A panic cannot leave what is behind a lock half changed.
+impl<NID> UnwindSafe for Troubles<NID> {}
+impl<NID> RefUnwindSafe for Troubles<NID> {}
+
 impl<NID: NodeId> Troubles<NID> {
     /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them, each with
     /// the reason. Only peers that the core uses are listed.
     pub fn list(&self) -> BTreeMap<NID, NetworkError> {
-        let outages = lock(&self.0);
+        let outages = self.0.lock();
         outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble()?))).collect()
     }
 
     /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
     pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
-        let outages = lock(&self.0);
+        let outages = self.0.lock();
         outages
             .iter()
             .filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble_of(group)?)))
@@ -37,7 +42,7 @@ impl<NID: NodeId> Troubles<NID> {
 
     /// The approximate time for a message to each peer and its answer.
     pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
-        let outages = lock(&self.0);
+        let outages = self.0.lock();
         outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.round_trip()?))).collect()
     }
 }

@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use litemap::LiteMap;
 use openraft_adapters::{GroupServer, MailboxMap, RaftServer, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
+use parking_lot::RwLock;
 
 use super::guard::Guard;
 use super::intake::Intake;
@@ -67,7 +68,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         if group == FIRST_GROUP {
             return self.set(raft);
         }
-        let mut others = self.0.others.write().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.0.others.write();
         if others.contains_key(&group) {
             return false;
         }
@@ -78,7 +79,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
     /// Removes the core of a group: messages for it are refused from now on. The core of the group 0 stays until the
     /// server ends. Returns whether there was one to remove.
     pub fn remove(&self, group: u64) -> bool {
-        let removed = self.0.others.write().unwrap_or_else(PoisonError::into_inner).remove(&group).is_some();
+        let removed = self.0.others.write().remove(&group).is_some();
         if removed {
             self.0.snapshots.remove(group);
         }
@@ -90,7 +91,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         if group == FIRST_GROUP {
             return self.get().cloned();
         }
-        self.0.others.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        self.0.others.read().get(&group).cloned()
     }
 
     /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten seconds, and forms no
@@ -139,7 +140,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         if let Some(first) = self.get() {
             return Some(first.cluster_version());
         }
-        let others = self.0.others.read().unwrap_or_else(PoisonError::into_inner);
+        let others = self.0.others.read();
         others.values().map(|raft| raft.cluster_version()).max()
     }
 }

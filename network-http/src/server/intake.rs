@@ -5,7 +5,7 @@
 //! process ends: a store deletes parts of snapshots when it is opened.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use litemap::{Entry, LiteMap};
@@ -13,10 +13,11 @@ use openraft_adapters::{
     RaftServer, RaftTypeConfig, ReplicaOf, ServerError, SnapshotHeaderOf, SnapshotMetaOf, SnapshotSink,
     VoteOf,
 };
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::lock;
+use crate::task;
 use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::snapshot_content::SnapshotContent;
 
@@ -88,7 +89,7 @@ pub(super) struct Transfer<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Transfer<C> {
     /// Everything has arrived. From now on, no other transfer takes the place of this one.
     pub(super) fn installs(&self) {
-        if let Some(current) = lock(&self.state).current.get_mut(&self.group) {
+        if let Some(current) = self.state.lock().current.get_mut(&self.group) {
             current.installs = true;
         }
     }
@@ -96,7 +97,7 @@ impl<C: RaftTypeConfig> Transfer<C> {
 
 impl<C: RaftTypeConfig> Drop for Transfer<C> {
     fn drop(&mut self) {
-        lock(&self.state).current.remove(&self.group);
+        self.state.lock().current.remove(&self.group);
     }
 }
 
@@ -121,7 +122,7 @@ impl<C: RaftTypeConfig> Intake<C> {
         let deadline = Instant::now() + END_WITHIN;
         loop {
             let mut before = {
-                let state = &mut *lock(&self.state);
+                let state = &mut *self.state.lock();
                 match state.current.entry(group) {
                     Entry::Occupied(place) => place.into_mut().preempt(vote).map_err(refused)?,
                     Entry::Vacant(place) => {
@@ -152,7 +153,7 @@ impl<C: RaftTypeConfig> Intake<C> {
         header: &SnapshotHeaderOf<C>,
         length: u64,
     ) -> Result<ReceivedPart<C>, ServerError> {
-        let kept = lock(&self.state).kept.remove(&transfer.group);
+        let kept = self.state.lock().kept.remove(&transfer.group);
         if let Some(KeptPart { arrived, .. }) = kept {
             if arrived.from == header.from
                 && arrived.meta == header.meta
@@ -178,14 +179,14 @@ impl<C: RaftTypeConfig> Intake<C> {
         let wanted = resumes && written > 0 && !limits.resume_within.is_zero();
         let bytes = wanted.then(|| self.transfers.keep(written)).flatten();
         let rest = match bytes {
-            Some(bytes) => lock(&self.state).keep(transfer, arrived, bytes),
+            Some(bytes) => self.state.lock().keep(transfer, arrived, bytes),
             None => Some(arrived),
         };
         match rest {
             Some(arrived) => arrived.delete(&"its connection broke").await,
             None => {
                 let state = Arc::downgrade(&self.state);
-                crate::spawn(delete_later(state, (transfer.group, transfer.number), limits.resume_within));
+                task::spawn(delete_later(state, (transfer.group, transfer.number), limits.resume_within));
             }
         }
     }
@@ -193,7 +194,7 @@ impl<C: RaftTypeConfig> Intake<C> {
     /// Ends the transfer to `group`, which this node no longer has, and deletes what was kept for it.
     pub(super) fn remove(&self, group: u64) {
         let kept = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if let Some(current) = state.current.get_mut(&group) {
                 (current.keeps, current.stop) = (false, None);
             }
@@ -207,7 +208,7 @@ impl<C: RaftTypeConfig> Intake<C> {
     /// Deletes all that was kept. The server does this at its end, so that the state machines' stores can close.
     pub(super) async fn clear(&self) {
         let kept = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.current.iter_mut().for_each(|(_, current)| current.keeps = false);
             std::mem::take(&mut state.kept)
         };
@@ -259,7 +260,7 @@ async fn delete_later<C: RaftTypeConfig>(
 ) {
     sleep(within).await;
     let Some(state) = state.upgrade() else { return };
-    let kept = match lock(&state).kept.entry(group) {
+    let kept = match state.lock().kept.entry(group) {
         Entry::Occupied(kept) if kept.get().number == number => kept.remove(),
         _ => return,
     };

@@ -43,8 +43,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tower_service::Service;
 
-use crate::OwnedTask;
 use crate::options::ServerLimits;
+use crate::task;
 use crate::tls::Tls;
 pub use cores::RaftSlot;
 pub use listeners::Listeners;
@@ -133,9 +133,9 @@ pub async fn serve_on<C, S, B>(
     let places = Places::new(limits.max_connections);
     let slot = raft.clone();
     let drain_timeout = limits.drain_timeout;
-    let _keeps_loaded = tls.clone().map(|tls| OwnedTask::spawn(tls.keep_loaded()));
+    let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
     let _keeps_tokens =
-        raft.guard().tokens.get().map(|tokens| OwnedTask::spawn(tokens.clone().keep_loaded()));
+        raft.guard().tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
     let node = Arc::new(SharedServer {
         identity,
         raft,

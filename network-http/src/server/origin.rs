@@ -1,16 +1,16 @@
 //! `Origin`: the connection on which a request has come.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use http::header::{CONNECTION, HeaderValue};
 use http::{Response, Version};
 use openraft_engine::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::places::ConnectionPlace;
 use super::visitor::Visitor;
-use crate::lock;
 use crate::tls::{InPlainText, Shown};
 use crate::wire::handshake::Refusal;
 
@@ -34,7 +34,7 @@ pub(super) struct Origin {
 impl Origin {
     /// Notes that this is the connection of a peer, which has passed the handshake.
     pub(super) fn belongs_to_peer(&self) {
-        lock(&self.busy).take();
+        self.busy.lock().take();
         self.place.is_for_peer();
     }
 

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::lock;
 use crate::role::Role;
 
 /// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two of them for its
@@ -101,7 +101,7 @@ impl Places {
     }
 
     fn newcomer(self: &Arc<Self>, address_serves: Role) -> Arc<ConnectionPlace> {
-        let mut newcomers = lock(&self.newcomers);
+        let mut newcomers = self.newcomers.lock();
         newcomers.last += 1;
         let number = newcomers.last;
         let holder = Mutex::new(Holder::Newcomer);
@@ -115,7 +115,7 @@ impl Places {
 
     /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
     fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
-        let mut newcomers = lock(&self.newcomers);
+        let mut newcomers = self.newcomers.lock();
         // A connection at an address for clients displaces a possible peer only if more of those wait than peers need.
         let may_displace = address_serves == Role::Node || newcomers.among_peers.len() > self.kept;
         let oldest = match newcomers.elsewhere.pop_first() {
@@ -138,7 +138,7 @@ impl Places {
 impl ConnectionPlace {
     /// The connection belongs to a client. Returns whether it may stay.
     pub(super) fn is_for_client(&self) -> bool {
-        let mut holder = lock(&self.holder);
+        let mut holder = self.holder.lock();
         if let Holder::Newcomer = *holder {
             let Ok(permit) = self.places.for_clients.clone().try_acquire_owned() else {
                 self.places.tell("clients use all connections that are not kept for nodes (max_connections)");
@@ -153,7 +153,7 @@ impl ConnectionPlace {
 
     /// The connection belongs to a peer. So it stays, and counts for no client.
     pub(super) fn is_for_peer(&self) {
-        *lock(&self.holder) = Holder::Peer;
+        *self.holder.lock() = Holder::Peer;
         self.forget_newcomer();
     }
 
@@ -161,7 +161,7 @@ impl ConnectionPlace {
     pub(super) async fn must_make_room(&self) {
         self.makes_room.notified().await;
         // Its first request may have come in the same moment.
-        if !matches!(*lock(&self.holder), Holder::Newcomer) {
+        if !matches!(*self.holder.lock(), Holder::Newcomer) {
             std::future::pending().await
         }
     }
@@ -172,7 +172,7 @@ impl ConnectionPlace {
     }
 
     fn forget_newcomer(&self) {
-        let mut newcomers = lock(&self.places.newcomers);
+        let mut newcomers = self.places.newcomers.lock();
         newcomers.among_peers.remove(&self.number);
         newcomers.elsewhere.remove(&self.number);
     }

@@ -1,13 +1,13 @@
 //! What all connections of a server share: its parts, the phase of its stop, and the refusals that were logged.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_adapters::{FormationServer, IdentityStore, JoinServer, RaftTypeConfig};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::cores::RaftSlot;
-use crate::lock;
 use crate::options::ServerLimits;
 use crate::tls::Tls;
 
@@ -48,7 +48,7 @@ const REMEMBERED_REFUSALS: usize = 256;
 impl Refusals {
     /// Logs that `asker` was refused: as a warning if the reason is new, and for debugging if it is the same as before.
     pub(super) fn log(&self, asker: &str, reason: &str) {
-        let mut refused = lock(&self.0);
+        let mut refused = self.0.lock();
         if refused.get(asker).is_some_and(|before| before == reason) {
             tracing::debug!(asker, reason, "refused a peer again");
             return;

@@ -1,12 +1,13 @@
 //! Checks that every frame and every plain request is still the same as in release 0.1.0 (wire version 4), byte for
 //! byte.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use maplit::btreeset;
 use openraft_adapters::{
     AppendEntriesRequest, ClientSession, Entry, EntryPayload, EntryRange, FormReply, FormRequest, JoinReply,
     JoinRequest, SnapshotHeaderOf, codec,
@@ -128,8 +129,8 @@ fn joint_membership() -> Membership<u64, BasicNode> {
         let admitted = if id < 4 { LogId::new(0, 0, 0) } else { LogId::new(2, 1, 40 + id) };
         (id, Member { store_id: replica(id).store_id, admitted, node, promote: id == 5 })
     };
-    let voters = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])];
-    Membership::try_new(voters, (1..6).map(member).collect(), BTreeSet::from([1, 2, 4, 5]))
+    let voters = vec![btreeset! {1, 2, 3}, btreeset! {1, 2, 4}];
+    Membership::try_new(voters, (1..6).map(member).collect(), btreeset! {1, 2, 4, 5})
         .expect("a membership that may be")
 }
 

@@ -31,11 +31,12 @@ mod validity;
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
-use crate::lock;
 use authorities::Side;
 use credentials::{Credentials, Demand};
 pub use expiry::{CertificateEnd, ChainLink};
@@ -110,6 +111,10 @@ struct SharedTls {
     open: Arc<OpenConnections>,
     plain_text: Arc<PlainText>,
 }
+
+// A panic cannot leave what is behind a lock half changed.
+impl UnwindSafe for Tls {}
+impl RefUnwindSafe for Tls {}
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -210,6 +215,6 @@ impl Tls {
     }
 
     fn in_use(&self) -> Arc<Credentials> {
-        lock(&self.loaded.in_use).clone()
+        self.loaded.in_use.lock().clone()
     }
 }

@@ -2,9 +2,9 @@
 //! can require TLS.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The connections of a server that are in plain text.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(crate) struct InPlainText(Arc<PlainText>);
 
 impl PlainText {
     pub(super) fn opened(self: &Arc<Self>, remote: IpAddr) -> InPlainText {
-        let mut seen = lock(&self.0);
+        let mut seen = self.0.lock();
         seen.open += 1;
         seen.newest = Some(remote);
         InPlainText(self.clone())
@@ -33,7 +33,7 @@ impl PlainText {
 
     /// Whether this has changed since the last look: whether plain text was used since then.
     fn changed(&self) -> Option<(bool, Option<IpAddr>)> {
-        let mut seen = lock(&self.0);
+        let mut seen = self.0.lock();
         let newest = seen.newest.take();
         let used = seen.open > 0 || newest.is_some();
         (seen.told.replace(used) != Some(used)).then_some((used, newest))
@@ -57,7 +57,7 @@ impl PlainText {
 
 impl Drop for InPlainText {
     fn drop(&mut self) {
-        lock(&self.0.0).open -= 1;
+        self.0.0.lock().open -= 1;
     }
 }
 

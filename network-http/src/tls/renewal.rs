@@ -10,7 +10,6 @@ use super::credentials::{Credentials, Demand};
 use super::expiry::Reminder;
 use super::files::Contents;
 use super::{Tls, TlsError, TlsMode, handshake, names};
-use crate::lock;
 
 /// How often a server looks whether its files have changed.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -43,7 +42,7 @@ impl Tls {
     /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the others may reach
     /// this node through a proxy with a certificate of its own.
     fn expect(&self, demands: impl IntoIterator<Item = Demand>) {
-        let mut renewal = lock(&self.loaded.renewal);
+        let mut renewal = self.loaded.renewal.lock();
         for demand in demands {
             if renewal.demands.contains(&demand) {
                 continue;
@@ -71,7 +70,7 @@ impl Tls {
     }
 
     pub(super) fn reload_at(&self, now: UnixTime) -> Result<bool, TlsError> {
-        let mut renewal = lock(&self.loaded.renewal);
+        let mut renewal = self.loaded.renewal.lock();
         let in_use = self.in_use();
         let read = in_use.contents.read_again(&self.loaded.files);
         let seen = read.clone().ok();
@@ -117,7 +116,7 @@ impl Tls {
         } else if let closed @ 1.. = self.loaded.open.keep_only(&new.authorities) {
             tracing::info!(closed, "a CA was removed: the connections with its certificates are closed");
         }
-        *lock(&self.loaded.in_use) = new;
+        *self.loaded.in_use.lock() = new;
         Ok(())
     }
 
@@ -134,7 +133,7 @@ impl Tls {
     }
 
     fn remind(&self) {
-        let mut renewal = lock(&self.loaded.renewal);
+        let mut renewal = self.loaded.renewal.lock();
         if let Some(warning) = renewal.reminder.due(&self.in_use().ends, &self.loaded.files, UnixTime::now())
         {
             tracing::warn!("{warning}");

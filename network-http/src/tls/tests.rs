@@ -108,7 +108,7 @@ async fn a_client_without_a_certificate_is_refused() {
     let ca = Ca::new();
     let server = open(ca.sign("server", &[HOST]));
     let client = open(ca.sign("client", &[]));
-    Arc::make_mut(&mut lock(&client.loaded.in_use)).client = without_certificate(&ca);
+    Arc::make_mut(&mut client.loaded.in_use.lock()).client = without_certificate(&ca);
     let (of_client, of_server) = shake_hands(&server, &client).await;
     assert_eq!(of_client.as_deref(), Some("it shows no certificate"));
     assert_eq!(of_server.as_deref(), Some("it requires a certificate, and none was shown"));

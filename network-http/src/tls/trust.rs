@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authorities::{Authorities, Side};
-use crate::lock;
 
 /// What the other side has shown in a handshake, and what accepted it.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl OpenConnections {
     pub(super) fn add(self: &Arc<Self>, accepted: Accepted) -> Trust {
         let watched =
             Arc::new(Watched { accepted, withdrawn: AtomicBool::new(false), waiting: Default::default() });
-        let mut open = lock(&self.0);
+        let mut open = self.0.lock();
         let (key, trusted) = (open.next_key, open.trusted.clone());
         open.next_key += 1;
         open.connections.insert(key, watched.clone());
@@ -81,7 +81,7 @@ impl OpenConnections {
 
     /// Makes the connections fail that `authorities` would not have accepted. Returns their number.
     pub(super) fn keep_only(&self, authorities: &Authorities) -> usize {
-        let mut open = lock(&self.0);
+        let mut open = self.0.lock();
         open.trusted = Some(authorities.clone());
         let all: Vec<_> = open.connections.values().cloned().collect();
         drop(open);
@@ -90,7 +90,7 @@ impl OpenConnections {
 
     /// From now on, connections are accepted by CAs that close none of the open ones.
     pub(super) fn keep_all(&self) {
-        lock(&self.0).trusted = None;
+        self.0.lock().trusted = None;
     }
 }
 
@@ -137,6 +137,6 @@ impl Trust {
 
 impl Drop for Trust {
     fn drop(&mut self) {
-        lock(&self.all.0).connections.remove(&self.key);
+        self.all.0.lock().connections.remove(&self.key);
     }
 }

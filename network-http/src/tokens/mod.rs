@@ -5,17 +5,17 @@ mod file;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderValue};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use subtle::ConstantTimeEq;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::lock;
 use crate::role::Role;
 use file::Line;
 
@@ -106,7 +106,7 @@ impl TokenSet {
     /// this every ten seconds.
     pub fn reload(&self) {
         let SharedTokens { file, lines, refused, changed } = &*self.0;
-        let mut refused = lock(refused);
+        let mut refused = refused.lock();
         // A pipe is empty by now, or waits for a writer that never comes.
         if file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
             return;
@@ -116,7 +116,7 @@ impl TokenSet {
                 *refused = None;
                 if *self.lines() != new {
                     let accepted = new.len();
-                    *lines.write().unwrap_or_else(PoisonError::into_inner) = new;
+                    *lines.write() = new;
                     changed.notify_waiters();
                     tracing::info!(accepted, "the changed tokens are in use");
                 }
@@ -156,7 +156,7 @@ impl TokenSet {
     }
 
     fn lines(&self) -> RwLockReadGuard<'_, Vec<Line>> {
-        self.0.lines.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.lines.read()
     }
 }
 

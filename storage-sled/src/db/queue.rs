@@ -1,10 +1,10 @@
 //! The queue of writes for the writer. It also knows the first failure.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_adapters::{IoFlushed, StorageError};
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 /// One key and its new value, or `None` to remove it.
@@ -75,13 +75,8 @@ pub(crate) enum Taken {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        // A poisoned lock can be used: no function in this file panics between two changes that belong together.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn submit(&self, submission: Submission) {
-        self.lock().items.push_back(submission);
+        self.state.lock().items.push_back(submission);
         self.work.notify_one();
     }
 
@@ -105,7 +100,7 @@ impl Queue {
 
     /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes` together.
     pub(crate) fn take(&self, bytes: u64, count: usize, when_empty: WhenEmpty) -> Taken {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while state.items.is_empty() {
             if state.closed {
                 return Taken::Closed;
@@ -113,7 +108,7 @@ impl Queue {
             if when_empty == WhenEmpty::Idle {
                 return Taken::Idle;
             }
-            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.work.wait(&mut state);
         }
         let (mut taken, mut total) = (Vec::new(), 0);
         while taken.len() < count
@@ -130,24 +125,24 @@ impl Queue {
 
     /// Notes that the store has failed and writes nothing more. Only the first cause is kept.
     pub(crate) fn fail(&self, cause: &StorageError) {
-        self.lock().failed.get_or_insert_with(|| cause.clone());
+        self.state.lock().failed.get_or_insert_with(|| cause.clone());
     }
 
     /// Why the store writes nothing more; `None` if it works.
     pub(crate) fn failure(&self) -> Option<StorageError> {
-        self.lock().failed.clone()
+        self.state.lock().failed.clone()
     }
 
     /// Waits for `time`, but not after [`close`](Self::close). Returns whether the queue is open.
     pub(crate) fn pause(&self, time: Duration) -> bool {
-        let state = self.lock();
-        let paused = self.work.wait_timeout_while(state, time, |state| !state.closed);
-        !paused.unwrap_or_else(PoisonError::into_inner).0.closed
+        let mut state = self.state.lock();
+        self.work.wait_while_for(&mut state, |state| !state.closed, time);
+        !state.closed
     }
 
     /// Tells the writer to end when the queue is empty.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
+        self.state.lock().closed = true;
         self.work.notify_one();
     }
 }

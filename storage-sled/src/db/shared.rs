@@ -1,11 +1,11 @@
 //! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the queue.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_adapters::StorageError;
 use openraft_adapters::engine::ClusterVersion;
-use openraft_log_store::system::locked;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::database::Database;
@@ -104,7 +104,7 @@ pub(crate) struct SharedStore {
 
 impl SharedStore {
     pub(crate) fn db(&self) -> Arc<Database> {
-        locked(&self.database).clone()
+        self.database.lock().clone()
     }
 
     /// Fails if the store is frozen.
@@ -123,13 +123,13 @@ impl SharedStore {
     }
 
     pub(crate) fn marker(&self) -> Marker {
-        locked(&self.marker).clone()
+        self.marker.lock().clone()
     }
 
     /// Changes the marker. The change is durable when this returns.
     pub(crate) fn change_marker(&self, change: impl FnOnce(&mut Marker)) -> Result<(), StorageError> {
         self.check_writable()?;
-        let mut marker = locked(&self.marker);
+        let mut marker = self.marker.lock();
         let mut changed = marker.clone();
         change(&mut changed);
         if changed != *marker {

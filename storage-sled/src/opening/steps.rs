@@ -10,11 +10,11 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_adapters::{Identity, RaftTypeConfig, StorageError};
 use openraft_log_store::LogStore;
-use openraft_log_store::system::locked;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::losses;
@@ -335,7 +335,7 @@ impl<C: RaftTypeConfig> WriterStart<C> {
         if Tally::anew(&db) != Tally::anew(&shared.db()) {
             return Err(StorageError::message(action, "it has changed since the node has started"));
         }
-        *locked(&shared.database) = Arc::new(db);
+        *shared.database.lock() = Arc::new(db);
         self.write()
     }
 

@@ -9,12 +9,13 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 use std::{io, mem, thread};
 
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
-use openraft_log_store::system::{locked, read_at};
+use openraft_log_store::system::read_at;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::db::format::{self, Damage};
@@ -273,14 +274,14 @@ impl<C: RaftTypeConfig> SnapshotFile<C> {
 
     pub(crate) fn open(&self) -> io::Result<File> {
         with_descriptor(|| {
-            let installed = locked(&self.installed);
+            let installed = self.installed.lock();
             if *installed { File::open(&self.path) } else { File::open(part(&self.path)) }
         })
     }
 
     /// Gives the file its final name. This is atomic, and durable when it returns.
     pub(crate) fn install(&self) -> io::Result<()> {
-        let mut installed = locked(&self.installed);
+        let mut installed = self.installed.lock();
         self.disk.rename(&part(&self.path), &self.path)?;
         *installed = true;
         drop(installed);
@@ -289,7 +290,7 @@ impl<C: RaftTypeConfig> SnapshotFile<C> {
 
     /// Removes the file. Whoever has it open can still read it.
     pub(crate) fn remove(&self) {
-        let installed = *locked(&self.installed);
+        let installed = *self.installed.lock();
         remove(&*self.disk, &if installed { self.path.clone() } else { part(&self.path) });
     }
 }

@@ -13,8 +13,8 @@ mod io;
 mod stored;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use litemap::LiteMap;
 use openraft_adapters::{
     RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
 };
-use openraft_log_store::system::locked;
+use parking_lot::Mutex;
 
 use crate::db::shared::SharedStore;
 use crate::handle::Handle;
@@ -84,19 +84,19 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     }
 
     pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {
-        let Groups { known, first_number } = &mut *locked(&self.0);
+        let Groups { known, first_number } = &mut *self.0.lock();
         let of_group = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
         SledSnapshots { handle: handle.clone(), group, of_group }
     }
 
     /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`SledSnapshots`].
     pub(crate) fn forget_unused(&self) {
-        let Groups { known, first_number } = &mut *locked(&self.0);
+        let Groups { known, first_number } = &mut *self.0.lock();
         known.retain(|_, group| {
             if Arc::strong_count(group) > 1 {
                 return true;
             }
-            let state = locked(&group.state);
+            let state = group.state.lock();
             *first_number = state.next_number.max(*first_number);
             state.current.is_some() || state.received.is_some() || state.found_lost
         });
@@ -104,8 +104,8 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
 
     /// The groups that have a current snapshot, in ascending order.
     pub(crate) fn groups(&self) -> Vec<u64> {
-        let groups = &locked(&self.0).known;
-        groups.iter().filter(|(_, group)| locked(&group.state).current.is_some()).map(|(id, _)| *id).collect()
+        let groups = &self.0.lock().known;
+        groups.iter().filter(|(_, group)| group.state.lock().current.is_some()).map(|(id, _)| *id).collect()
     }
 }
 
@@ -132,19 +132,19 @@ impl<C: RaftTypeConfig> fmt::Debug for SledSnapshots<C> {
 impl<C: RaftTypeConfig> SledSnapshots<C> {
     /// The current snapshot. Its content can still be read if a newer snapshot replaces it.
     pub fn current(&self) -> Option<Snapshot<C>> {
-        locked(&self.of_group.state).current.clone().map(|stored| self.snapshot_of(stored))
+        self.of_group.state.lock().current.clone().map(|stored| self.snapshot_of(stored))
     }
 
     /// Whether the group has had a snapshot whose description cannot be read any more, and has no other.
     pub fn is_lost(&self) -> bool {
-        let state = locked(&self.of_group.state);
+        let state = self.of_group.state.lock();
         state.found_lost && state.current.is_none()
     }
 
     /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine restores it
     /// before it calls [`install`](Self::install).
     pub fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
-        let received = locked(&self.of_group.state).received.clone();
+        let received = self.of_group.state.lock().received.clone();
         received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
     }
 
@@ -176,7 +176,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
 
     fn output(&self, meta: SnapshotMetaOf<C>) -> SnapshotOutput<C> {
         let number = {
-            let mut state = locked(&self.of_group.state);
+            let mut state = self.of_group.state.lock();
             state.next_number += 1;
             state.next_number - 1
         };
@@ -203,7 +203,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
                 Err(StorageError::message(action, reason))
             };
             let (received, current) = {
-                let mut state = locked(&this.of_group.state);
+                let mut state = this.of_group.state.lock();
                 let current = state.current.as_ref().is_some_and(|current| *current.meta() == meta);
                 (state.received.take_if(|stored| *stored.meta() == meta), current)
             };
@@ -227,7 +227,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
 
     /// Keeps a received snapshot until it is installed. It replaces one that was received before.
     pub(crate) fn keep_received(&self, stored: Arc<StoredSnapshot<C>>) {
-        let old = locked(&self.of_group.state).received.replace(stored);
+        let old = self.of_group.state.lock().received.replace(stored);
         drop(old);
     }
 
@@ -240,7 +240,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         let this = self.clone();
         self.replace(move |shared| {
             let old = {
-                let mut state = locked(&this.of_group.state);
+                let mut state = this.of_group.state.lock();
                 state.found_lost = false;
                 (state.current.take(), state.received.take())
             };
@@ -260,7 +260,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         let of_group = self.of_group.clone();
         let step = move |shared: &SharedStore| {
             shared.check_writable()?;
-            let _replacing = locked(&of_group.replacing);
+            let _replacing = of_group.replacing.lock();
             step(shared)
         };
         self.handle.blocking(step).await
@@ -279,12 +279,12 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
             let is_useless = origin == Origin::Received && current.unreadable.load(Ordering::Acquire);
             current.meta().last_log_id > stored.meta().last_log_id && !is_useless
         };
-        if locked(state).current.as_ref().is_some_and(stays) {
+        if state.lock().current.as_ref().is_some_and(stays) {
             return Ok(false);
         }
         stored.file.install().map_err(|error| failed(shared, "installing", &error))?;
         stored.current.store(true, Ordering::Release);
-        let old = locked(state).current.replace(stored);
+        let old = state.lock().current.replace(stored);
         if let Some(old) = old {
             old.current.store(false, Ordering::Release);
         }
@@ -406,8 +406,8 @@ mod tests {
     async fn a_group_that_was_cleared_is_forgotten_and_the_numbers_of_its_files_are_not_used_again() {
         let dir = tempfile::tempdir().unwrap();
         let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
-        let known = || locked(&store.snapshots.0).known.keys().copied().collect::<Vec<_>>();
-        let next_number = |group| locked(&store.snapshots(group).of_group.state).next_number;
+        let known = || store.snapshots.0.lock().known.keys().copied().collect::<Vec<_>>();
+        let next_number = |group| store.snapshots(group).of_group.state.lock().next_number;
         let meta = SnapshotMetaOf::<T> {
             last_log_id: None,
             membership: Default::default(),

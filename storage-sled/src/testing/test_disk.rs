@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use openraft_log_store::system::locked;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::directory::disk::{Disk, DiskFile, System};
@@ -44,16 +44,16 @@ impl TestDisk {
     }
 
     pub(crate) fn steps(&self) -> Vec<Step> {
-        locked(&self.notes).steps.clone()
+        self.notes.lock().steps.clone()
     }
 
     /// After `calls` more calls, one fails with `error`. All others succeed.
     pub(crate) fn fail_once(&self, calls: usize, error: Errno) {
-        locked(&self.notes).errors = [vec![Some(error)], vec![None; calls]].concat();
+        self.notes.lock().errors = [vec![Some(error)], vec![None; calls]].concat();
     }
 
     fn note(&self, step: Step) -> io::Result<usize> {
-        let mut notes = locked(&self.notes);
+        let mut notes = self.notes.lock();
         if let Some(error) = notes.errors.pop().flatten() {
             return Err(error.into());
         }

@@ -19,6 +19,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hyper::rt::Executor;
 use openraft_adapters::Tuning;
 
+use crate::task;
 use one_task::OneTask;
 
 /// How long a short request occupies a thread at most, on average. The time in which it waits does not count.
@@ -68,7 +69,7 @@ impl Requests {
         if self.excess.begin_request() && Tuning::RequestsInConnectionTask.is_on() {
             self.task.add(timed.boxed());
         } else {
-            crate::spawn(timed);
+            task::spawn(timed);
         }
     }
 }
@@ -82,7 +83,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Requests {
 #[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
-    use tokio::task::{self, Id};
+    use tokio::task::Id;
 
     use super::*;
 
@@ -112,7 +113,7 @@ mod tests {
         let (tell, told) = oneshot::channel();
         requests.execute(async move {
             std::thread::sleep(time);
-            tell.send(task::id()).unwrap();
+            tell.send(tokio::task::id()).unwrap();
         });
         told.await.unwrap()
     }

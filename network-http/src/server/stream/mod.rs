@@ -21,6 +21,7 @@ use super::origin::Origin;
 use super::shared::{Phase, Refusals, SharedServer, reached};
 use crate::body::{FrameBody, FrameReader, Piece, ReadFrameError};
 use crate::options::{MAX_SMALL_FRAME_BYTES, MAX_SNAPSHOT_FRAME_BYTES};
+use crate::task;
 use crate::wire::frame::{Frame, Kind};
 use crate::wire::handshake::{self, Refusal};
 use crate::wire::{self, HelloReply, PayloadError, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
@@ -128,7 +129,7 @@ pub(super) fn open<C: RaftTypeConfig>(
     origin: Arc<Origin>,
 ) -> FrameBody {
     let (outbound, response) = FrameBody::bounded(QUEUED_ANSWERS);
-    crate::spawn(async move {
+    task::spawn(async move {
         let cut = reached(node.phase.clone(), Phase::Cut);
         let headers = request.headers().clone();
         tokio::select! {
