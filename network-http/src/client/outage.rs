@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft_adapters::NetworkError;
+use openraft_engine::Backoff;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -19,7 +20,6 @@ use crate::wire::handshake::Refusal;
 pub(crate) struct Outage {
     target: String,
     min: Duration,
-    max: Duration,
     refused: Duration,
     state: Mutex<OutageState>,
     /// The shortest time that the peer took to answer a hello, in microseconds; `u64::MAX` before the first answer.
@@ -27,7 +27,8 @@ pub(crate) struct Outage {
 }
 
 struct OutageState {
-    failures: u32,
+    /// The longest pause after the next failure.
+    backoff: Backoff,
     /// Until when there is no new attempt, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
     /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged. `None`:
@@ -46,10 +47,9 @@ impl Outage {
         Self {
             target,
             min: options.backoff_min,
-            max: options.backoff_max.max(options.backoff_min),
             refused: options.refused_backoff,
             state: Mutex::new(OutageState {
-                failures: 0,
+                backoff: Backoff::new(options.backoff_min, options.backoff_max),
                 pause: None,
                 reported: None,
                 trouble: None,
@@ -74,7 +74,7 @@ impl Outage {
     /// A connection was made, and the peer has accepted this node.
     pub(crate) fn up(&self) {
         let mut state = self.state.lock();
-        state.failures = 0;
+        state.backoff.reset();
         state.pause = None;
         state.trouble = None;
         if state.reported.take().is_some() {
@@ -98,8 +98,7 @@ impl Outage {
     /// An attempt to connect failed.
     pub(crate) fn failed(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
-        let longest = self.min.saturating_mul(1 << state.failures.min(16)).min(self.max);
-        state.failures = state.failures.saturating_add(1);
+        let longest = state.backoff.next_pause();
         let pause = longest.mul_f64(state.chance.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
         state.trouble = Some(error.clone());

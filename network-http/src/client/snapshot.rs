@@ -12,7 +12,7 @@ use openraft_adapters::{
     NetworkError, RaftTypeConfig, ReplicaOf, SendSnapshot, SnapshotHeaderOf, SnapshotReplyOf, SnapshotSource,
     transfer_time,
 };
-use openraft_engine::AppendResult;
+use openraft_engine::{AppendResult, Backoff};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,9 +30,8 @@ use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError, hands
 const QUEUED_PIECES: usize = 2;
 /// About how many bytes may be sent but not yet received: those in buffers and in the peer's default window.
 pub(super) const WINDOW_BYTES: u64 = 8 << 20;
-/// The first pause before an attempt to continue. It doubles while nothing more arrives.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pauses before attempts to continue. They grow while nothing more arrives.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// How often in a row a transfer may break without any more bytes at the peer.
 const MAX_STALLS: u32 = 5;
 
@@ -58,8 +57,9 @@ pub(crate) async fn offer<C: RaftTypeConfig>(
     peer: Peer<C>,
     within: Duration,
 ) -> Result<SendSnapshot<C>, NetworkError> {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = PAUSES;
     loop {
+        let pause = backoff.next_pause();
         match Connection::open(&peer, within).await {
             Ok(connection) => {
                 return Ok(Box::new(move |header, source| Box::pin(send(connection, header, source))));
@@ -74,7 +74,6 @@ pub(crate) async fn offer<C: RaftTypeConfig>(
             Err(failure) => return Err(failure.error()),
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
@@ -93,7 +92,7 @@ async fn send<C: RaftTypeConfig>(
         &header.meta.snapshot_id,
         source.len(),
     );
-    let mut pause = PAUSE_MIN;
+    let mut backoff = PAUSES;
     loop {
         let failure = match connection.transfer(&header, &mut sent, &mut progress).await {
             Ok(reply) => {
@@ -106,7 +105,7 @@ async fn send<C: RaftTypeConfig>(
             Err(failure) => failure,
         };
         if sent.stalls() == 0 {
-            pause = PAUSE_MIN;
+            backoff.reset();
         }
         let broke = matches!(failure, TransferError::Broken(_));
         let resumes = connection.link.resumes && broke && sent.stalls() < MAX_STALLS;
@@ -122,7 +121,7 @@ async fn send<C: RaftTypeConfig>(
             "the transfer of a snapshot broke; it continues when the peer is reached"
         );
         drop(connection);
-        connection = match reconnect(&peer, within, &mut pause, error).await {
+        connection = match reconnect(&peer, within, &mut backoff, error).await {
             Ok(connection) => connection,
             Err(error) => {
                 progress.given_up(&error);
@@ -136,13 +135,12 @@ async fn send<C: RaftTypeConfig>(
 async fn reconnect<C: RaftTypeConfig>(
     peer: &Peer<C>,
     within: Duration,
-    pause: &mut Duration,
+    backoff: &mut Backoff,
     error: NetworkError,
 ) -> Result<Connection<C>, NetworkError> {
     let attempts = async {
         loop {
-            sleep(*pause).await;
-            *pause = (*pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
             match Connection::open(peer, within).await.map_err(TransferError::error) {
                 Err(error) if !matches!(error, NetworkError::Refused { .. }) => {}
                 result => return result,
