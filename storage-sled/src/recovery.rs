@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_adapters::engine::{
-    ClusterId, LeaderId, LogId, LogIdOptionExt, Member, Membership, StoreId, Vote,
+    ClusterId, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, StoreId, Vote,
 };
 use openraft_adapters::{
     Entry, EntryPayload, EntryRange, GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, LogState,
@@ -26,12 +26,8 @@ fn replacing<C: RaftTypeConfig>(
     state: &LogState<C>,
     covered: Option<LogId<C::NodeId>>,
 ) -> Option<LogId<C::NodeId>> {
-    covered.filter(|covered| {
-        let start = state.leader_starts.iter().rfind(|start| start.index <= covered.index);
-        let is_held = covered.index < state.last_log_id.next_index()
-            && start.is_some_and(|start| start.leader_id == covered.leader_id);
-        covered.index >= state.purged.next_index() && !is_held
-    })
+    let log = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
+    covered.filter(|covered| covered.index >= state.purged.next_index() && !log.holds(covered))
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
