@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_engine::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ const REASONS_MAX: usize = 16;
 
 /// What this node sends to its peers. Clones are handles to the same counters, which begin at 0 when the network is created.
 #[derive(Clone)]
-pub struct Traffic<NID>(Arc<Mutex<BTreeMap<NID, Arc<Counters>>>>);
+pub struct Traffic<NID>(Arc<Mutex<LiteMap<NID, Arc<Counters>>>>);
 
 // A panic cannot leave what is behind a lock half changed.
 impl<NID> UnwindSafe for Traffic<NID> {}
@@ -30,7 +31,9 @@ impl<NID> RefUnwindSafe for Traffic<NID> {}
 impl<NID: NodeId> Traffic<NID> {
     /// The counters for each node to which a connection was ever wanted.
     pub fn list(&self) -> BTreeMap<NID, PeerTraffic> {
-        self.0.lock().iter().map(|(id, counters)| (*id, counters.read())).collect()
+        let mut all = BTreeMap::new();
+        all.extend(self.0.lock().iter().map(|(id, counters)| (*id, counters.read())));
+        all
     }
 
     pub(crate) fn of(&self, id: NID) -> Arc<Counters> {

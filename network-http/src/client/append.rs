@@ -6,18 +6,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use openraft_adapters::{
-    AppendEntriesRequest, AppendStream, NetworkError, RaftTypeConfig, ReplicaOf, transfer_time,
-};
-use openraft_engine::{AppendReply, AppendResult};
+use openraft_adapters::{NetworkError, transfer_time};
+use openraft_engine::StoreId;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::append_connection::ConnectionShare;
-use super::peer::Peer;
-use crate::body::fair_queue::Full;
+use super::group_route::GroupRoute;
+use crate::body::fair_queue::{Full, Message};
 use crate::wire::frame::{Frame, Kind};
-use crate::wire::{self, StreamKind, WireError, handshake};
+use crate::wire::{self, StreamKind, WireError};
 
 /// A stream of appends. With the first message, it joins the connection that its group uses.
 ///
@@ -27,10 +24,10 @@ use crate::wire::{self, StreamKind, WireError, handshake};
 /// other groups on the same connection, take on the slowest line. The time to connect is included. It counts from the
 /// sending of the message, or from the last answer if that came later. If an answer is late, the stream breaks. If no
 /// other group got an answer either, the connection ends.
-pub(crate) struct HttpAppendStream<C: RaftTypeConfig> {
-    peer: Peer<C>,
+pub(crate) struct AppendSender {
+    pub(crate) peer: GroupRoute,
     within: Duration,
-    state: StreamState<C>,
+    state: StreamState,
     /// Messages without an answer, oldest first.
     waiting: VecDeque<Waiting>,
     last_reply: Option<Instant>,
@@ -44,14 +41,14 @@ struct Waiting {
     may_take: Duration,
 }
 
-enum StreamState<C: RaftTypeConfig> {
+enum StreamState {
     Unused,
-    Running(ConnectionShare<C>),
+    Running(ConnectionShare),
     Broken(NetworkError),
 }
 
-impl<C: RaftTypeConfig> HttpAppendStream<C> {
-    pub(crate) fn new(peer: Peer<C>, within: Duration) -> Self {
+impl AppendSender {
+    pub(crate) fn new(peer: GroupRoute, within: Duration) -> Self {
         Self {
             peer,
             within,
@@ -101,87 +98,31 @@ impl<C: RaftTypeConfig> HttpAppendStream<C> {
         self.fail(error)
     }
 
-    /// Takes the next answer from the peer that shook hands as `from`.
-    fn take(&mut self, from: ReplicaOf<C>, frame: &Frame) -> Result<AppendReply<C::NodeId>, NetworkError> {
-        let oldest = self.waiting.front().map(|waiting| waiting.id);
-        if oldest != Some(frame.request_id) {
-            return Err(self.malformed(format!(
-                "it answered append {}, but the oldest one without an answer is {oldest:?}",
-                frame.request_id
-            )));
-        }
-        if frame.group != self.peer.group {
-            return Err(self.malformed(format!("it answered for the group {}", frame.group)));
-        }
-        let reply: AppendReply<C::NodeId> = match frame.kind {
-            Kind::AppendReply => wire::from_frame(frame).map_err(|e| self.malformed(e.to_string()))?,
-            Kind::Error => {
-                let error: WireError = wire::from_frame(frame).map_err(|e| self.malformed(e.to_string()))?;
-                let error = error.into_network_error(&self.peer.route.name, &self.peer.route.counters);
-                if let NetworkError::Refused { .. } = &error {
-                    self.peer.acceptance.rejected(&error);
-                }
-                return Err(self.fail(error));
-            }
-            other => return Err(self.malformed(format!("an append was answered by a {other:?}"))),
-        };
-        if !handshake::may_speak(from, self.peer.group, reply.from) {
-            return Err(self.malformed(format!("{} answered on the connection of {from}", reply.from)));
-        }
-        match &reply.result {
-            AppendResult::Matched(Some(log_id)) => self.peer.acceptance.taken(log_id.index),
-            AppendResult::Refused => self.peer.refuses_its_leader(),
-            _ => {}
-        }
-        let now = Instant::now();
-        if let Some(Waiting { bytes, sent, .. }) = self.waiting.pop_front() {
-            let since = self.last_reply.map_or(sent, |reply| reply.max(sent));
-            self.peer.route.answered(bytes, now - since);
-            self.peer.route.counters.of_kind(StreamKind::Append).answered(now - sent);
-        }
-        self.last_reply = Some(now);
-        Ok(reply)
-    }
-
-    /// The peer has sent something that it must not send.
-    fn malformed(&mut self, reason: String) -> NetworkError {
-        tracing::warn!(
-            target = self.peer.route.name,
-            group = self.peer.group,
-            reason,
-            "the append stream ends"
-        );
-        self.fail_because(reason)
-    }
-}
-
-#[async_trait]
-impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
-    fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
+    /// The id for the next message. The first call joins the connection.
+    pub(crate) fn next_id(&mut self) -> Result<u64, NetworkError> {
         if let StreamState::Unused = self.state {
             match self.peer.route.appends(self.peer.group).and_then(|connection| connection.join()) {
                 Ok(share) => self.state = StreamState::Running(share),
                 Err(error) => return Err(self.fail(error)),
             }
         }
-        let share = match &self.state {
-            StreamState::Running(share) => share,
-            StreamState::Broken(error) => return Err(error.clone()),
-            StreamState::Unused => unreachable!("the stream has just joined a connection"),
-        };
-        let id = share.next_id();
-        let limit = self.peer.route.options().max_append_bytes;
-        let message = match wire::append_to_frame(self.peer.group, id, &request, limit) {
-            Ok(message) => message,
-            Err(size) => {
-                let reason =
-                    format!("a message of {size} bytes is over the limit of {limit} (max_append_bytes)");
-                tracing::error!(target = self.peer.route.name, reason, "entries cannot be sent");
-                return Err(self.fail_because(reason));
+        Ok(self.share()?.next_id())
+    }
+
+    fn share(&self) -> Result<&ConnectionShare, NetworkError> {
+        match &self.state {
+            StreamState::Running(share) => Ok(share),
+            StreamState::Broken(error) => Err(error.clone()),
+            StreamState::Unused => {
+                unreachable!("a stream joins a connection before its first message has an id")
             }
-        };
-        let bytes = request.entries.weight();
-        match share.send(id, bytes, message) {
+        }
+    }
+
+    /// Sends the message `id`, whose entries weigh `bytes`.
+    pub(crate) fn send(&mut self, id: u64, bytes: u64, message: Message) -> Result<(), NetworkError> {
+        let queued = self.share()?.send(id, bytes, message);
+        match queued {
             Ok(others) => {
                 let may_take = self.within + transfer_time(others + bytes);
                 self.waiting.push_back(Waiting { id, bytes, sent: Instant::now(), may_take });
@@ -193,7 +134,19 @@ impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
         }
     }
 
-    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<AppendReply<C::NodeId>, NetworkError>> {
+    /// Breaks the stream, because a message of `size` bytes is over the `limit`.
+    pub(crate) fn too_large(&mut self, size: usize, limit: u32) -> NetworkError {
+        let reason = format!("a message of {size} bytes is over the limit of {limit} (max_append_bytes)");
+        tracing::error!(target = self.peer.route.name, reason, "entries cannot be sent");
+        self.fail_because(reason)
+    }
+
+    /// The answer to the oldest message, and the store that the peer stated in the handshake. The caller decodes it, and then calls
+    /// [`answered`](Self::answered) or [`malformed`](Self::malformed).
+    pub(crate) fn poll_answer(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(StoreId, Frame), NetworkError>> {
         let arrival = match &mut self.state {
             StreamState::Broken(error) => return Poll::Ready(Err(error.clone())),
             StreamState::Unused => return Poll::Pending,
@@ -204,9 +157,57 @@ impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
             return Poll::Ready(Err(self.too_late()));
         };
         Poll::Ready(match arrival {
-            Some(Ok((from, frame))) => self.take(from, &frame),
+            Some(Ok((store, frame))) => self.check(&frame).map(|()| (store, frame)),
             Some(Err(error)) => Err(self.fail(error)),
             None => Err(self.fail_because("the connection was closed".to_owned())),
         })
+    }
+
+    /// Checks that `frame` is the reply to the oldest message.
+    fn check(&mut self, frame: &Frame) -> Result<(), NetworkError> {
+        let oldest = self.waiting.front().map(|waiting| waiting.id);
+        if oldest != Some(frame.request_id) {
+            return Err(self.malformed(format!(
+                "it answered append {}, but the oldest one without an answer is {oldest:?}",
+                frame.request_id
+            )));
+        }
+        if frame.group != self.peer.group {
+            return Err(self.malformed(format!("it answered for the group {}", frame.group)));
+        }
+        match frame.kind {
+            Kind::AppendReply => Ok(()),
+            Kind::Error => {
+                let error: WireError = wire::from_frame(frame).map_err(|e| self.malformed(e.to_string()))?;
+                let error = error.into_network_error(&self.peer.route.name, &self.peer.route.counters);
+                if let NetworkError::Refused { .. } = &error {
+                    self.peer.acceptance.rejected(&error);
+                }
+                Err(self.fail(error))
+            }
+            other => Err(self.malformed(format!("an append was answered by a {other:?}"))),
+        }
+    }
+
+    /// The oldest message has its answer.
+    pub(crate) fn answered(&mut self) {
+        let now = Instant::now();
+        if let Some(Waiting { bytes, sent, .. }) = self.waiting.pop_front() {
+            let since = self.last_reply.map_or(sent, |reply| reply.max(sent));
+            self.peer.route.answered(bytes, now - since);
+            self.peer.route.counters.of_kind(StreamKind::Append).answered(now - sent);
+        }
+        self.last_reply = Some(now);
+    }
+
+    /// The peer has sent something that it must not send.
+    pub(crate) fn malformed(&mut self, reason: String) -> NetworkError {
+        tracing::warn!(
+            target = self.peer.route.name,
+            group = self.peer.group,
+            reason,
+            "the append stream ends"
+        );
+        self.fail_because(reason)
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft_adapters::{NetworkError, RaftTypeConfig, ReplicaOf};
-use openraft_engine::Replica;
+use openraft_adapters::NetworkError;
+use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -19,27 +19,27 @@ use crate::task;
 use crate::wire::StreamKind;
 use crate::wire::frame::Frame;
 
-/// What a stream gets: each answer, with the peer of the connection, or at the end why there are no more.
-type Arrival<NID> = Result<(Replica<NID>, Frame), NetworkError>;
+/// What a stream gets: each answer, with the store that the peer stated in the handshake, or at the end why there are no more.
+type Arrival = Result<(StoreId, Frame), NetworkError>;
 
 /// One connection for appends to a peer, which the streams of several groups share. It is closed when it is dropped, together with what was not sent yet.
-pub(crate) struct AppendConnection<C: RaftTypeConfig> {
-    shared: Arc<ConnectionState<C>>,
+pub(crate) struct AppendConnection {
+    shared: Arc<ConnectionState>,
     next_id: AtomicU64,
     next_stream: AtomicU64,
     /// Serves the connection, which ends with it.
     task: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-struct ConnectionState<C: RaftTypeConfig> {
+struct ConnectionState {
     /// The messages that are not sent yet.
     outbound: Arc<FairQueue>,
     /// What the streams wait for, or why the connection has ended.
-    expected: Mutex<Result<Expected<C>, NetworkError>>,
+    expected: Mutex<Result<Expected, NetworkError>>,
 }
 
-struct Expected<C: RaftTypeConfig> {
-    streams: BTreeMap<u64, Stream<C::NodeId>>,
+struct Expected {
+    streams: BTreeMap<u64, Stream>,
     /// Each message without an answer.
     messages: BTreeMap<u64, Expecting>,
     /// The bytes of these messages.
@@ -48,8 +48,8 @@ struct Expected<C: RaftTypeConfig> {
     last_answer: Option<Instant>,
 }
 
-struct Stream<NID> {
-    answers: mpsc::UnboundedSender<Arrival<NID>>,
+struct Stream {
+    answers: mpsc::UnboundedSender<Arrival>,
     /// The number and the bytes of its messages without an answer.
     messages: usize,
     bytes: u64,
@@ -60,9 +60,9 @@ struct Expecting {
     bytes: u64,
 }
 
-impl<C: RaftTypeConfig> AppendConnection<C> {
+impl AppendConnection {
     /// Opens a connection. Messages wait in memory until it is open.
-    pub(super) fn open(route: &Arc<Route<C>>) -> Arc<Self> {
+    pub(super) fn open(route: &Arc<Route>) -> Arc<Self> {
         let outbound = Arc::new(FairQueue::default());
         let expected =
             Expected { streams: BTreeMap::new(), messages: BTreeMap::new(), bytes: 0, last_answer: None };
@@ -84,7 +84,7 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
     ///
     /// # Errors
     /// If the connection has ended.
-    pub(super) fn join(self: Arc<Self>) -> Result<ConnectionShare<C>, NetworkError> {
+    pub(super) fn join(self: Arc<Self>) -> Result<ConnectionShare, NetworkError> {
         let (sender, answers) = mpsc::unbounded_channel();
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         self.shared
@@ -100,14 +100,14 @@ impl<C: RaftTypeConfig> AppendConnection<C> {
 
 /// One stream's part of a connection. When it is dropped, its messages that were not sent yet are dropped too, and
 /// answers to the others are ignored.
-pub(super) struct ConnectionShare<C: RaftTypeConfig> {
-    connection: Arc<AppendConnection<C>>,
+pub(super) struct ConnectionShare {
+    connection: Arc<AppendConnection>,
     stream: u64,
     /// The answers to this stream's messages.
-    pub(super) answers: mpsc::UnboundedReceiver<Arrival<C::NodeId>>,
+    pub(super) answers: mpsc::UnboundedReceiver<Arrival>,
 }
 
-impl<C: RaftTypeConfig> ConnectionShare<C> {
+impl ConnectionShare {
     /// The id for the next message.
     pub(super) fn next_id(&self) -> u64 {
         self.connection.next_id.fetch_add(1, Ordering::Relaxed)
@@ -143,7 +143,7 @@ impl<C: RaftTypeConfig> ConnectionShare<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for ConnectionShare<C> {
+impl Drop for ConnectionShare {
     fn drop(&mut self) {
         let shared = &self.connection.shared;
         if let Ok(expected) = &mut *shared.expected.lock() {
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> Drop for ConnectionShare<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Expected<C> {
+impl Expected {
     /// Notes that a message is sent. Returns the bytes of other streams that have no answer yet.
     fn expect(&mut self, id: u64, expecting: Expecting) -> u64 {
         let mut own = 0;
@@ -169,7 +169,7 @@ impl<C: RaftTypeConfig> Expected<C> {
     }
 
     /// Passes an answer to its stream. It is ignored if the stream no longer waits for it.
-    fn answer(&mut self, from: ReplicaOf<C>, frame: Frame) {
+    fn answer(&mut self, from: StoreId, frame: Frame) {
         self.last_answer = Some(Instant::now());
         let Some(Expecting { stream, bytes }) = self.messages.remove(&frame.request_id) else { return };
         self.bytes -= bytes;
@@ -191,7 +191,7 @@ impl<C: RaftTypeConfig> Expected<C> {
     }
 }
 
-impl<C: RaftTypeConfig> ConnectionState<C> {
+impl ConnectionState {
     /// Tells all streams that there will be no more answers, and why.
     fn end(&self, error: &NetworkError) {
         let ended = std::mem::replace(&mut *self.expected.lock(), Err(error.clone()));
@@ -202,7 +202,7 @@ impl<C: RaftTypeConfig> ConnectionState<C> {
 }
 
 /// Opens the connection and reads answers until it ends.
-async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<ConnectionState<C>>) {
+async fn run(route: Arc<Route>, shared: Arc<ConnectionState>) {
     let mut link = match route.open(StreamKind::Append, FrameBody::fair(shared.outbound.clone())).await {
         Ok(link) => link,
         Err(error) => return shared.end(&error),
@@ -214,7 +214,7 @@ async fn run<C: RaftTypeConfig>(route: Arc<Route<C>>, shared: Arc<ConnectionStat
                     buffer.enlarge();
                 }
                 match &mut *shared.expected.lock() {
-                    Ok(expected) => expected.answer(link.peer, frame),
+                    Ok(expected) => expected.answer(link.peer_store, frame),
                     Err(_) => return,
                 }
             }

@@ -3,26 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, HeaderValue};
-use http::{Method, Request, StatusCode, Uri};
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use hyper::body::Body;
 use hyper::client::conn::http2;
 use hyper::rt::Executor;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use openraft_adapters::{Identity, NetworkError};
-use openraft_engine::{ClusterVersion, NodeId, Replica};
+use openraft_adapters::NetworkError;
+use openraft_engine::{ClusterVersion, StoreId};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::bulk;
+use super::target::Target;
 use crate::body::{FrameBody, FrameReader};
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
 use crate::tls::Connection;
 use crate::traffic::Counters;
-use crate::wire::frame::Kind;
-use crate::wire::handshake::{self, HelloVerdict, Refusal};
-use crate::wire::{self, Hello, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WIRE_VERSION, WireError};
+use crate::wire::handshake::Refusal;
+use crate::wire::{self, KNOWN_VERSION_HEADER, RESUME_HEADER, StreamKind, WireError};
 
 /// Why a stream could not be opened.
 #[derive(Clone, Debug)]
@@ -40,11 +40,11 @@ impl From<NetworkError> for OpenError {
 }
 
 /// An open stream. Dropping it closes the connection.
-pub(crate) struct Link<NID> {
+pub(crate) struct Link {
     /// Reads what the peer sends.
     pub(crate) reader: FrameReader,
-    /// The peer, as it stated in the handshake.
-    pub(crate) peer: Replica<NID>,
+    /// The store of the peer, as it stated in the handshake.
+    pub(crate) peer_store: StoreId,
     /// The newest version of a cluster that the peer understands.
     pub(crate) known_version: ClusterVersion,
     /// Whether the peer can resume the transfer of a snapshot.
@@ -173,10 +173,10 @@ pub(crate) fn another_server(target: &str, status: StatusCode, path: &str) -> Ne
 }
 
 /// The peer and the purpose of a stream.
-pub(crate) struct Destination<'a, NID> {
+pub(crate) struct Destination<'a> {
     /// The name of the peer in errors.
     pub(crate) name: &'a str,
-    pub(crate) node_id: NID,
+    pub(crate) target: &'a dyn Target,
     pub(crate) address: &'a str,
     pub(crate) kind: StreamKind,
     /// About how long a message and its answer take, if the peer has answered before.
@@ -186,22 +186,14 @@ pub(crate) struct Destination<'a, NID> {
 }
 
 /// Opens a stream for `destination.kind` on a new connection. It sends a hello, and then `body`.
-pub(crate) async fn open_stream<NID: NodeId>(
-    destination: Destination<'_, NID>,
+pub(crate) async fn open_stream(
+    destination: Destination<'_>,
     stream: Connection,
-    me: Identity<NID>,
     body: FrameBody,
     options: &HttpOptions,
-) -> Result<Link<NID>, OpenError> {
-    let Destination { name, node_id, address, kind, round_trip, authorization } = destination;
-    if let Some(shown) = stream.shown() {
-        shown
-            .is_of_node("its", &node_id, &me.cluster_name)
-            .map_err(|reason| OpenError::Refused(Refusal { reason, lasting: true }))?;
-    }
-    let hello =
-        Hello { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to: node_id };
-    let body = body.preceded_by(wire::to_versioned_frame(Kind::Hello, WIRE_VERSION, &hello));
+) -> Result<Link, OpenError> {
+    let Destination { name, target, address, kind, round_trip, authorization } = destination;
+    let body = body.preceded_by(target.hello(stream.shown()).map_err(OpenError::Refused)?);
     let mut request = post(name, address, kind.path(), authorization, body)?;
     if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
@@ -229,16 +221,16 @@ pub(crate) async fn open_stream<NID: NodeId>(
         let Some(first) = first else {
             return Err(NetworkError::unreachable_because(name, "it ended the handshake").into());
         };
-        match handshake::judge_reply(node_id, &first).map_err(|e| NetworkError::unreachable(name, &e))? {
-            HelloVerdict::Accepted(peer) => Ok((reader, peer, known_version, resumes)),
-            HelloVerdict::Refused(refusal) => Err(OpenError::Refused(refusal)),
+        match target.judge_reply(&first).map_err(|e| NetworkError::unreachable(name, &e))? {
+            Ok(peer_store) => Ok((reader, peer_store, known_version, resumes)),
+            Err(refusal) => Err(OpenError::Refused(refusal)),
         }
     };
     let after = options.handshake_timeout;
-    let (reader, peer, known_version, resumes) = timeout(after, opening)
+    let (reader, peer_store, known_version, resumes) = timeout(after, opening)
         .await
         .unwrap_or_else(|_| Err(NetworkError::Timeout { target: name.to_owned(), after }.into()))?;
-    Ok(Link { reader, peer, known_version, resumes, connection, small_buffer })
+    Ok(Link { reader, peer_store, known_version, resumes, connection, small_buffer })
 }
 
 impl WireError {

@@ -2,13 +2,12 @@
 //! time; the request id says which answer belongs to which.
 
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft_adapters::{NetworkError, RaftTypeConfig, ReplicaOf};
+use openraft_adapters::NetworkError;
+use openraft_engine::StoreId;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,19 +21,19 @@ use crate::traffic::Counters;
 #[cfg(feature = "next-release")]
 use crate::wire::FIRST_GROUP;
 use crate::wire::frame::{self, Frame, Kind};
-use crate::wire::{self, StreamKind, WireError, handshake};
+use crate::wire::{self, StreamKind, WireError};
 
 /// The requests that wait for an answer, by their ids; or why there will be no more answers.
 type Waiting = Result<BTreeMap<u64, oneshot::Sender<Result<Frame, NetworkError>>>, NetworkError>;
 
 /// An open control connection.
-pub(crate) struct Control<C: RaftTypeConfig> {
+pub(crate) struct Control {
     shared: Arc<ControlShared>,
-    peer: ReplicaOf<C>,
+    /// The store of the peer, as it stated in the handshake.
+    pub(crate) peer_store: StoreId,
     outbound: mpsc::Sender<Piece>,
     next_id: AtomicU64,
     _reader: AbortOnDropHandle<()>,
-    _config: PhantomData<C>,
 }
 
 struct ControlShared {
@@ -44,8 +43,8 @@ struct ControlShared {
     waiting: Mutex<Waiting>,
 }
 
-impl<C: RaftTypeConfig> Control<C> {
-    pub(crate) async fn open(route: &Route<C>) -> Result<Arc<Self>, NetworkError> {
+impl Control {
+    pub(crate) async fn open(route: &Route) -> Result<Arc<Self>, NetworkError> {
         let (outbound, body) = FrameBody::bounded(route.options().control_queue);
         let link = route.open(StreamKind::Control, body).await?;
         let shared = Arc::new(ControlShared {
@@ -55,12 +54,11 @@ impl<C: RaftTypeConfig> Control<C> {
             waiting: Mutex::new(Ok(BTreeMap::new())),
         });
         Ok(Arc::new(Self {
-            peer: link.peer,
+            peer_store: link.peer_store,
             outbound,
             next_id: AtomicU64::new(1),
             _reader: task::spawn_owned(read(link, shared.clone())),
             shared,
-            _config: PhantomData,
         }))
     }
 
@@ -75,14 +73,13 @@ impl<C: RaftTypeConfig> Control<C> {
         let _ = self.outbound.try_send(frame::encode_small(FIRST_GROUP, Kind::MadeUp, 0, b"made up").into());
     }
 
-    /// Sends a request and waits for its answer. The answer must name the same peer as the handshake.
-    pub(crate) async fn call<A: DeserializeOwned>(
+    /// Sends a request and waits for its answer.
+    pub(crate) async fn call(
         &self,
         group: u64,
         (kind, answer_kind): (Kind, Kind),
         payload: &[u8],
-        from: impl FnOnce(&A) -> ReplicaOf<C>,
-    ) -> Result<A, NetworkError> {
+    ) -> Result<Frame, NetworkError> {
         let name = &self.shared.name;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -105,13 +102,12 @@ impl<C: RaftTypeConfig> Control<C> {
         if answer.kind != answer_kind {
             return Err(self.shared.close(&format!("a {kind:?} was answered by a {:?}", answer.kind)));
         }
-        let value: A = wire::from_frame(&answer).map_err(|e| self.shared.close(&e.to_string()))?;
-        let stated = from(&value);
-        if !handshake::may_speak(self.peer, group, stated) {
-            let reason = format!("{} answered on the connection of {}", stated, self.peer);
-            return Err(self.shared.close(&reason));
-        }
-        Ok(value)
+        Ok(answer)
+    }
+
+    /// Ends the connection, because the peer sent something that it must not send.
+    pub(crate) fn close(&self, reason: &str) -> NetworkError {
+        self.shared.close(reason)
     }
 }
 
@@ -152,7 +148,7 @@ impl ControlShared {
 }
 
 /// Reads answers and passes each to its caller, until the connection ends.
-async fn read<NID>(mut link: Link<NID>, shared: Arc<ControlShared>) {
+async fn read(mut link: Link, shared: Arc<ControlShared>) {
     loop {
         match link.reader.next().await {
             Ok(Some(frame)) => {

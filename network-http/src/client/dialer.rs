@@ -104,7 +104,12 @@ impl Dialer {
     }
 
     /// The same. The error is the reason, as a sentence for an operator.
-    pub(crate) async fn dial(&self, address: &str) -> Result<Connection, String> {
+    pub(crate) fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Connection, String>> {
+        // In a box, so that lookup and TLS are compiled here, and not in each package that connects.
+        self.resolve_and_connect(address).boxed()
+    }
+
+    async fn resolve_and_connect(&self, address: &str) -> Result<Connection, String> {
         let addresses = self.lookups.resolve(address, self.within).await?;
         let connected = Tls::dial(self.tls.as_ref(), address, self.handshake_within, self.http2, || {
             tcp(&addresses, self.within)

@@ -1,8 +1,12 @@
 //! The client side: [`HttpNetwork`] gives each group a [`Peer`] for each node to which its core sends messages. Behind the
 //! peers of all groups there is one [`Route`] to each node.
 //!
+//! Only this file, `peer` and `target` know the application's types. They encode and decode, and call the rest through plain
+//! functions and boxed futures, so that it is compiled once and not in every application.
+//!
 //! - `peer`: one node, as the core of one group calls it.
-//! - `route`: the address and the connections of one node.
+//! - `route`: the address and the connections of one node. `target`: who that node is. `group_route`: one group's use of it.
+//! - `shared`: what all routes share.
 //! - `dialer`: opens connections, here and for other clients of nodes. `resolver`: finds the socket addresses for it.
 //! - `connect`: does the handshake on a new connection.
 //! - `bulk`: settings for connections that carry much data.
@@ -18,22 +22,23 @@ mod bulk;
 mod connect;
 mod control;
 mod dialer;
+mod group_route;
 mod outage;
 mod peer;
 mod plain;
 mod resolver;
 mod route;
 mod sent;
+mod shared;
 mod snapshot;
+mod target;
 mod troubles;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
-use http::HeaderValue;
 use litemap::LiteMap;
 use openraft_adapters::{
     FormReply, FormRequest, FormationNetwork, GroupNetwork, GroupReply, GroupRequest, IdentityStore,
@@ -45,7 +50,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::options::{HttpOptions, MAX_SMALL_FRAME_BYTES};
+use crate::options::HttpOptions;
 use crate::tls::Tls;
 use crate::tokens::TokenSet;
 use crate::traffic::Traffic;
@@ -54,10 +59,13 @@ use crate::wire::addressing::NodeName;
 use crate::wire::{self, FIRST_GROUP, FORM_PATH, GROUP_PATH, JOIN_PATH, TOKEN_PATH};
 pub use connect::innermost;
 pub use dialer::Dialer;
+use group_route::GroupRoute;
 use peer::Peer;
-use plain::{Connections, PlainRequest, UNKNOWN_PATH};
+use plain::UNKNOWN_PATH;
 pub use resolver::{Dns, Resolver};
 use route::Route;
+use shared::{SharedClient, describe};
+use target::TargetNode;
 use troubles::Outages;
 pub use troubles::Troubles;
 
@@ -76,50 +84,38 @@ impl PeerAddress for BasicNode {
 /// Returns the address of a node.
 type AddressOf<N> = Box<dyn Fn(&N) -> String + Send + Sync>;
 
-/// The values that all peers share.
-struct SharedClient<C: RaftTypeConfig> {
+/// What the networks of all groups share.
+struct NetworkState<C: RaftTypeConfig> {
+    client: Arc<SharedClient>,
     identity: Arc<dyn IdentityStore<C>>,
-    options: HttpOptions,
-    dialer: Mutex<Dialer>,
-    tokens: Mutex<Option<TokenSet>>,
     address: AddressOf<C::Node>,
     /// The routes that are in use, by node and address.
-    routes: Mutex<Routes<C>>,
+    routes: Mutex<Routes<C::NodeId>>,
     /// For each of these routes, whether the node can be reached.
     outages: Outages<C::NodeId>,
     traffic: Traffic<C::NodeId>,
-    /// The newest version of a cluster that a core has reported.
-    version: AtomicU16,
-    /// The limits for the snapshots that are sent.
-    transfers: Mutex<SnapshotTransfers>,
-    /// For questions about groups, because a node with many groups asks each second.
-    connections: Connections,
     /// Other addresses to try, for nodes that do not answer at the address in the membership.
-    elsewhere: Mutex<BTreeMap<C::NodeId, String>>,
+    other_addresses: Arc<Mutex<LiteMap<C::NodeId, String>>>,
 }
 
-impl<C: RaftTypeConfig> SharedClient<C> {
-    fn version(&self) -> ClusterVersion {
-        ClusterVersion(self.version.load(Ordering::Relaxed))
-    }
-
-    fn dialer(&self) -> Dialer {
-        self.dialer.lock().clone()
-    }
-
-    fn authorization(&self) -> Option<HeaderValue> {
-        self.tokens.lock().as_ref().map(TokenSet::authorization)
-    }
-
+impl<C: RaftTypeConfig> NetworkState<C> {
     /// The route to `target` at `address`. There is one as long as any group uses it.
-    fn route(self: &Arc<Self>, target: C::NodeId, address: String) -> Arc<Route<C>> {
+    fn route(&self, target: C::NodeId, address: String) -> Arc<Route> {
         let mut routes = self.routes.lock();
         let key = (target, address);
         if let Some(route) = routes.get(&key).and_then(Weak::upgrade) {
             return route;
         }
         routes.retain(|_, route| route.strong_count() > 0);
-        let route = Route::new(self.clone(), key.0, key.1.clone());
+        let (identity, other_addresses) = (self.identity.clone(), self.other_addresses.clone());
+        let route = Route::new(
+            self.client.clone(),
+            Box::new(TargetNode { node_id: target, identity, other_addresses }),
+            target.to_string(),
+            key.1.clone(),
+            self.identity.identity().replica.store_id,
+            self.traffic.of(target),
+        );
         routes.insert(key.clone(), Arc::downgrade(&route));
         let mut outages = self.outages.lock();
         outages.retain(|_, outage| outage.strong_count() > 0);
@@ -128,7 +124,7 @@ impl<C: RaftTypeConfig> SharedClient<C> {
     }
 }
 
-type Routes<C> = LiteMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>>;
+type Routes<NID> = LiteMap<(NID, String), Weak<Route>>;
 
 /// The network over HTTP/2, for the core. Clones are handles to the same network.
 ///
@@ -139,7 +135,7 @@ type Routes<C> = LiteMap<(<C as RaftTypeConfig>::NodeId, String), Weak<Route<C>>
 /// At every handshake, this node's identity is read from the identity store. So the network can be created before the
 /// cluster is formed. It must be used within a tokio runtime with I/O and time.
 pub struct HttpNetwork<C: RaftTypeConfig> {
-    shared: Arc<SharedClient<C>>,
+    shared: Arc<NetworkState<C>>,
     group: u64,
 }
 
@@ -153,7 +149,7 @@ impl<C: RaftTypeConfig> fmt::Debug for HttpNetwork<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpNetwork")
             .field("group", &self.group)
-            .field("options", &self.shared.options)
+            .field("options", &self.shared.client.options)
             .finish_non_exhaustive()
     }
 }
@@ -173,21 +169,14 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         options: HttpOptions,
         address: impl Fn(&C::Node) -> String + Send + Sync + 'static,
     ) -> Self {
-        let dialer =
-            Dialer::new(None, options.connect_timeout).with_handshake_within(options.handshake_timeout);
-        let shared = SharedClient {
+        let shared = NetworkState {
+            client: SharedClient::new(options),
             identity,
-            options,
-            dialer: Mutex::new(dialer),
-            tokens: Mutex::default(),
             address: Box::new(address),
             routes: Mutex::default(),
             outages: Outages::default(),
             traffic: Traffic::default(),
-            version: AtomicU16::new(ClusterVersion::FIRST.0),
-            transfers: Mutex::default(),
-            connections: Connections::default(),
-            elsewhere: Mutex::default(),
+            other_addresses: Arc::default(),
         };
         Self { shared: Arc::new(shared), group: FIRST_GROUP }
     }
@@ -201,7 +190,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     /// Sends the first of `tokens` with every request and stream, from the next one on.
     #[must_use]
     pub fn with_tokens(self, tokens: TokenSet) -> Self {
-        *self.shared.tokens.lock() = Some(tokens);
+        *self.shared.client.tokens.lock() = Some(tokens);
         self
     }
 
@@ -220,19 +209,19 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
 
     fn change_dialer(self, change: impl FnOnce(Dialer) -> Dialer) -> Self {
         let changed = change(self.dialer());
-        *self.shared.dialer.lock() = changed;
+        *self.shared.client.dialer.lock() = changed;
         self
     }
 
     /// Opens connections to other nodes in the same way as this network, for other requests of the program.
     pub fn dialer(&self) -> Dialer {
-        self.shared.dialer()
+        self.shared.client.dialer()
     }
 
     /// Sends snapshots within the limits of `transfers`, from the next one on.
     #[must_use]
     pub fn with_transfers(self, transfers: SnapshotTransfers) -> Self {
-        *self.shared.transfers.lock() = transfers;
+        *self.shared.client.transfers.lock() = transfers;
         self
     }
 
@@ -240,8 +229,11 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     /// the address that the core knows, for example because all nodes have moved at the same time. The handshake
     /// checks, as always, that the right node answers.
     pub fn look_also_at<'a>(&self, nodes: impl IntoIterator<Item = (&'a C::NodeId, &'a C::Node)>) {
-        let found = nodes.into_iter().map(|(id, node)| (*id, (self.shared.address)(node)));
-        *self.shared.elsewhere.lock() = found.collect();
+        let mut addresses = LiteMap::new();
+        for (id, node) in nodes {
+            addresses.insert(*id, (self.shared.address)(node));
+        }
+        *self.shared.other_addresses.lock() = addresses;
     }
 
     /// A handle that lists the peers that cannot be reached, or that refuse messages.
@@ -297,12 +289,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         request: &Q,
         meant: Option<NodeName>,
     ) -> Result<A, NetworkError> {
-        let (options, body) = (&self.shared.options, wire::to_payload(request));
-        let max_answer = MAX_SMALL_FRAME_BYTES as usize;
-        let connections = meant.is_some().then_some(&self.shared.connections);
-        let authorization = self.shared.authorization();
-        let request = PlainRequest { path, target, address, body, max_answer, meant, authorization };
-        let answer = request.send(self.shared.dialer(), options, options.form_timeout, connections).await?;
+        let answer = self.shared.client.ask(path, target, address, wire::to_payload(request), meant).await?;
         codec::decode_value(&answer).map_err(|e| {
             let reason = format!("its answer to a request to {what} a cluster does not decode: {e}");
             NetworkError::unreachable_because(target, reason)
@@ -313,7 +300,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
 impl<C: RaftTypeConfig> RaftNetworkFactory<C> for HttpNetwork<C> {
     fn network(&self, target: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>> {
         let route = self.shared.route(target, (self.shared.address)(node));
-        Arc::new(Peer::new(route, self.group))
+        let to = GroupRoute::new(route, self.group);
+        Arc::new(Peer { node_id: target, identity: self.shared.identity.clone(), to })
     }
 
     fn for_group(&self, group: u64) -> Option<Arc<dyn RaftNetworkFactory<C>>> {
@@ -321,7 +309,7 @@ impl<C: RaftTypeConfig> RaftNetworkFactory<C> for HttpNetwork<C> {
     }
 
     fn use_version(&self, version: ClusterVersion) {
-        self.shared.version.fetch_max(version.0, Ordering::Relaxed);
+        self.shared.client.version.fetch_max(version.0, Ordering::Relaxed);
     }
 }
 
@@ -368,9 +356,4 @@ impl<C: RaftTypeConfig> GroupNetwork<C> for HttpNetwork<C> {
     ) -> Result<GroupReply<C::Node>, NetworkError> {
         self.ask_in_cluster(Some(target), node, &request).await
     }
-}
-
-/// The name of a peer in errors and logs.
-fn describe(target: &impl fmt::Display, address: &str) -> String {
-    format!("node {target} at {address}")
 }

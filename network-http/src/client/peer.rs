@@ -1,84 +1,127 @@
-//! One peer, as the core of one group uses it: a thin handle to the route that all groups share.
+//! One peer, as the core of one group calls it: encodes the requests, and decodes the answers.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
 use openraft_adapters::{
-    AppendEntriesRequest, AppendStream, LogPart, NetworkError, RaftNetwork, RaftTypeConfig, ReadLogRequest,
-    ReadSnapshotRequest, SendSnapshot, SnapshotHeaderOf, SnapshotPart, SnapshotReplyOf, SnapshotSource,
+    AppendEntriesRequest, AppendStream, IdentityStore, LogPart, NetworkError, RaftNetwork, RaftTypeConfig,
+    ReadLogRequest, ReadSnapshotRequest, ReplicaOf, SendSnapshot, SnapshotHeaderOf, SnapshotPart,
+    SnapshotReplyOf, SnapshotSource,
 };
 use openraft_engine::{
-    AppendReply, ClusterVersion, HeartbeatReply, HeartbeatRequest, ReadIndexReply, ReadIndexRequest,
-    TimeoutNowReply, TimeoutNowRequest, VoteReply, VoteRequest,
+    AppendReply, AppendResult, ClusterVersion, HeartbeatReply, HeartbeatRequest, NodeId, ReadIndexReply,
+    ReadIndexRequest, Replica, TimeoutNowReply, TimeoutNowRequest, VoteReply, VoteRequest,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::append::HttpAppendStream;
-use super::outage::Acceptance;
-use super::route::Route;
-use super::snapshot;
-use crate::wire::frame::Kind;
-use crate::wire::repair::{self, Wanted};
+use super::append::AppendSender;
+use super::group_route::GroupRoute;
+use super::snapshot::{self, Answered, Outgoing};
+use crate::wire::frame::{Frame, Kind};
+use crate::wire::repair::{self, Decoded, RepairRequest, Wanted};
+use crate::wire::{self, Hello, handshake};
 
-/// The network of one group to one peer. Clones are the same handle.
-pub(crate) struct Peer<C: RaftTypeConfig> {
-    pub(crate) route: Arc<Route<C>>,
-    pub(crate) group: u64,
-    pub(crate) acceptance: Arc<Acceptance>,
+/// The network of one group to one peer.
+pub(super) struct Peer<C: RaftTypeConfig> {
+    pub(super) node_id: C::NodeId,
+    /// The identity of this node.
+    pub(super) identity: Arc<dyn IdentityStore<C>>,
+    pub(super) to: GroupRoute,
 }
 
-impl<C: RaftTypeConfig> Clone for Peer<C> {
-    fn clone(&self) -> Self {
-        Self { route: self.route.clone(), group: self.group, acceptance: self.acceptance.clone() }
+/// Decodes an answer for `group`, which has come on a connection to `peer`.
+///
+/// # Errors
+/// If it does not decode, or if the sender that it names (`from`) is another one.
+fn decode_answer<NID: NodeId, A: DeserializeOwned>(
+    frame: &Frame,
+    peer: Replica<NID>,
+    group: u64,
+    from: fn(&A) -> Replica<NID>,
+) -> Result<A, String> {
+    let answer: A = wire::from_frame(frame).map_err(|error| error.to_string())?;
+    let stated = from(&answer);
+    if !handshake::may_speak(peer, group, stated) {
+        return Err(format!("{stated} answered on the connection of {peer}"));
     }
+    Ok(answer)
 }
 
 impl<C: RaftTypeConfig> Peer<C> {
-    pub(crate) fn new(route: Arc<Route<C>>, group: u64) -> Self {
-        let acceptance = Arc::new(Acceptance::new(route.outage.clone(), group));
-        Self { route, group, acceptance }
-    }
-
-    /// The replica answered, but does not follow this node, although this node is its leader.
-    pub(crate) fn refuses_its_leader(&self) {
-        let reason = "it does not follow its leader; its own status says why".to_owned();
-        self.acceptance.rejected(&NetworkError::Refused { target: self.route.name.clone(), reason });
-    }
-
     /// Sends one request on the control connection, and waits for its answer.
-    async fn call<Q, A>(
+    async fn call<Q: Serialize + Sync, A: DeserializeOwned>(
         &self,
         kinds: (Kind, Kind),
         request: &Q,
         within: Duration,
-        from: impl FnOnce(&A) -> openraft_engine::Replica<C::NodeId>,
-    ) -> Result<A, NetworkError>
-    where
-        Q: serde::Serialize + Sync,
-        A: serde::de::DeserializeOwned,
-    {
-        let payload = crate::wire::to_payload(request);
-        let call = async {
-            let control = self.route.control().await?;
-            #[cfg(feature = "next-release")]
-            if self.route.version() >= ClusterVersion::MADE_UP {
-                control.send_made_up();
-            }
-            control.call(self.group, kinds, &payload, from).await
-        };
-        timeout(within, call).await.unwrap_or_else(|_| Err(self.timed_out(within)))
+        from: fn(&A) -> ReplicaOf<C>,
+    ) -> Result<A, NetworkError> {
+        let (control, frame) = self.to.call(kinds, wire::to_payload(request), within).await?;
+        let peer = Replica { node_id: self.node_id, store_id: control.peer_store };
+        decode_answer(&frame, peer, self.to.group, from).map_err(|reason| control.close(&reason))
     }
 
-    pub(crate) fn timed_out(&self, after: Duration) -> NetworkError {
-        NetworkError::Timeout { target: self.route.name.clone(), after }
+    /// Asks the peer for what is damaged here.
+    async fn ask_for<T>(
+        &self,
+        wanted: Wanted<C::NodeId>,
+        within: Duration,
+        decode: fn(&Bytes) -> Decoded<T>,
+    ) -> Result<T, NetworkError> {
+        let (route, hello) = (&self.to.route, Hello::new(self.identity.identity(), self.node_id));
+        let request = wire::to_payload(&RepairRequest { hello, group: self.to.group, wanted });
+        let answer = route.ask_for_repair(request, within).await?;
+        let answer = decode(&answer).map_err(|error| {
+            NetworkError::unreachable_because(&route.name, format!("its answer does not decode: {error}"))
+        })?;
+        answer.map_err(|error| error.into_network_error(&route.name, &route.counters))
     }
+
+    fn new_stream(&self, within: Duration) -> HttpAppendStream<C> {
+        HttpAppendStream { node_id: self.node_id, sender: AppendSender::new(self.to.clone(), within) }
+    }
+
+    /// Sends a snapshot on a connection on which the peer has agreed to take one.
+    fn send_snapshot(&self, connection: snapshot::Connection) -> SendSnapshot<C> {
+        let (node_id, group) = (self.node_id, self.to.group);
+        Box::new(move |header: SnapshotHeaderOf<C>, source: Box<dyn SnapshotSource>| {
+            let description = wire::to_payload(&(&header, source.len()));
+            let outgoing = Outgoing { snapshot_id: header.meta.snapshot_id, description, source };
+            snapshot::send(connection, outgoing)
+                .map(move |sent| snapshot_reply::<C>(sent?, node_id, group))
+                .boxed()
+        })
+    }
+}
+
+/// Decodes the answer of `node_id` to a snapshot of `group`, and ends the transfer.
+fn snapshot_reply<C: RaftTypeConfig>(
+    transfer: Answered,
+    node_id: C::NodeId,
+    group: u64,
+) -> Result<SnapshotReplyOf<C>, NetworkError> {
+    let peer = Replica { node_id, store_id: transfer.peer_store() };
+    let reply = match decode_answer(&transfer.frame, peer, group, |reply: &SnapshotReplyOf<C>| reply.from) {
+        Ok(reply) => reply,
+        Err(reason) => return Err(transfer.malformed(reason)),
+    };
+    match &reply.result {
+        AppendResult::Matched(_) => transfer.installed(),
+        other => transfer.declined(other),
+    }
+    Ok(reply)
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
     fn known_version(&self) -> Option<ClusterVersion> {
-        self.route.known_version()
+        self.to.route.known_version()
     }
 
     async fn vote(
@@ -86,7 +129,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         request: VoteRequest<C::NodeId>,
         within: Duration,
     ) -> Result<VoteReply<C::NodeId>, NetworkError> {
-        self.call((Kind::Vote, Kind::VoteReply), &request, within, |r: &VoteReply<_>| r.from).await
+        self.call((Kind::Vote, Kind::VoteReply), &request, within, |r: &VoteReply<C::NodeId>| r.from).await
     }
 
     async fn heartbeat(
@@ -95,9 +138,9 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         within: Duration,
     ) -> Result<HeartbeatReply<C::NodeId>, NetworkError> {
         let kinds = (Kind::Heartbeat, Kind::HeartbeatReply);
-        let reply = self.call(kinds, &request, within, |r: &HeartbeatReply<_>| r.from).await?;
+        let reply = self.call(kinds, &request, within, |r: &HeartbeatReply<C::NodeId>| r.from).await?;
         if !reply.accepted && reply.vote == request.vote {
-            self.refuses_its_leader();
+            self.to.refuses_its_leader();
         }
         Ok(reply)
     }
@@ -108,7 +151,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         within: Duration,
     ) -> Result<TimeoutNowReply<C::NodeId>, NetworkError> {
         let kinds = (Kind::TimeoutNow, Kind::TimeoutNowReply);
-        self.call(kinds, &request, within, |r: &TimeoutNowReply<_>| r.from).await
+        self.call(kinds, &request, within, |r: &TimeoutNowReply<C::NodeId>| r.from).await
     }
 
     async fn read_index(
@@ -117,7 +160,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         within: Duration,
     ) -> Result<ReadIndexReply<C::NodeId>, NetworkError> {
         let kinds = (Kind::ReadIndex, Kind::ReadIndexReply);
-        self.call(kinds, &request, within, |r: &ReadIndexReply<_>| r.from).await
+        self.call(kinds, &request, within, |r: &ReadIndexReply<C::NodeId>| r.from).await
     }
 
     async fn read_log(
@@ -125,7 +168,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         request: ReadLogRequest<C::NodeId>,
         within: Duration,
     ) -> Result<LogPart<C>, NetworkError> {
-        self.route.ask_for(self.group, Wanted::Entries(request), within, repair::decode_entries).await
+        self.ask_for(Wanted::Entries(request), within, repair::decode_entries).await
     }
 
     async fn read_snapshot(
@@ -133,7 +176,7 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         request: ReadSnapshotRequest<C::NodeId>,
         within: Duration,
     ) -> Result<Option<SnapshotPart<C>>, NetworkError> {
-        self.route.ask_for(self.group, Wanted::Snapshot(request), within, repair::decode_snapshot).await
+        self.ask_for(Wanted::Snapshot(request), within, repair::decode_snapshot).await
     }
 
     async fn append(
@@ -141,16 +184,16 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         request: AppendEntriesRequest<C>,
         within: Duration,
     ) -> Result<AppendReply<C::NodeId>, NetworkError> {
-        let mut stream = HttpAppendStream::new(self.clone(), within);
+        let mut stream = self.new_stream(within);
         let call = async {
             stream.send(request)?;
             stream.recv().await
         };
-        timeout(within, call).await.unwrap_or_else(|_| Err(self.timed_out(within)))
+        timeout(within, call).await.unwrap_or_else(|_| Err(self.to.timed_out(within)))
     }
 
     fn append_stream(self: Arc<Self>, within: Duration) -> Box<dyn AppendStream<C>> {
-        Box::new(HttpAppendStream::new((*self).clone(), within))
+        Box::new(self.new_stream(within))
     }
 
     async fn snapshot(
@@ -159,11 +202,43 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         source: Box<dyn SnapshotSource>,
         within: Duration,
     ) -> Result<SnapshotReplyOf<C>, NetworkError> {
-        let send = snapshot::offer(self.clone(), within).await?;
+        let send = self.send_snapshot(snapshot::offer(self.to.clone(), within).await?);
         send(header, source).await
     }
 
     async fn offer_snapshot(self: Arc<Self>, within: Duration) -> Result<SendSnapshot<C>, NetworkError> {
-        snapshot::offer((*self).clone(), within).await
+        Ok(self.send_snapshot(snapshot::offer(self.to.clone(), within).await?))
+    }
+}
+
+/// The stream of appends to the node `node_id`.
+struct HttpAppendStream<C: RaftTypeConfig> {
+    node_id: C::NodeId,
+    sender: AppendSender,
+}
+
+#[async_trait]
+impl<C: RaftTypeConfig> AppendStream<C> for HttpAppendStream<C> {
+    fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError> {
+        let id = self.sender.next_id()?;
+        let (group, limit) = (self.sender.peer.group, self.sender.peer.route.options().max_append_bytes);
+        match wire::append_to_frame(group, id, &request, limit) {
+            Ok(message) => self.sender.send(id, request.entries.weight(), message),
+            Err(size) => Err(self.sender.too_large(size, limit)),
+        }
+    }
+
+    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<AppendReply<C::NodeId>, NetworkError>> {
+        let (store_id, frame) = ready!(self.sender.poll_answer(context))?;
+        let (peer, group) = (Replica { node_id: self.node_id, store_id }, self.sender.peer.group);
+        let reply = decode_answer(&frame, peer, group, |reply: &AppendReply<C::NodeId>| reply.from)
+            .map_err(|reason| self.sender.malformed(reason))?;
+        match &reply.result {
+            AppendResult::Matched(Some(log_id)) => self.sender.peer.acceptance.taken(log_id.index),
+            AppendResult::Refused => self.sender.peer.refuses_its_leader(),
+            _ => {}
+        }
+        self.sender.answered();
+        Poll::Ready(Ok(reply))
     }
 }

@@ -7,31 +7,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
-use openraft_adapters::{NetworkError, RaftTypeConfig};
-use openraft_engine::ClusterVersion;
+use openraft_adapters::NetworkError;
+use openraft_engine::{ClusterVersion, StoreId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::append_connection::AppendConnection;
+use super::bulk;
 use super::connect::{self, Destination, Link, OpenError};
 use super::control::Control;
 use super::outage::Outage;
 use super::plain::PlainRequest;
-use super::{SharedClient, bulk, describe};
+use super::shared::{SharedClient, describe};
+use super::target::Target;
 use crate::body::FrameBody;
 use crate::traffic::Counters;
 use crate::transfers::SnapshotTransfers;
-use crate::wire::repair::{Decoded, RepairRequest, Wanted};
-use crate::wire::{self, Hello, REPAIR_PATH, StreamKind};
+use crate::wire::{self, REPAIR_PATH, StreamKind};
 
 /// An attempt to connect. All callers that need the connection wait for the same attempt.
-type Opening<C> = SharedFuture<BoxFuture<'static, Result<Arc<Control<C>>, NetworkError>>>;
+type Opening = SharedFuture<BoxFuture<'static, Result<Arc<Control>, NetworkError>>>;
 
 /// The control connection.
-enum ControlSlot<C: RaftTypeConfig> {
+enum ControlSlot {
     None,
-    Opening(Opening<C>),
-    Open(Arc<Control<C>>),
+    Opening(Opening),
+    Open(Arc<Control>),
 }
 
 /// Where an address of the peer comes from.
@@ -46,9 +47,11 @@ enum AddressSource {
 const APPEND_CONNECTIONS: usize = 2;
 
 /// The connections to one peer, which all groups share.
-pub(crate) struct Route<C: RaftTypeConfig> {
-    shared: Arc<SharedClient<C>>,
-    node_id: C::NodeId,
+pub(crate) struct Route {
+    shared: Arc<SharedClient>,
+    target: Box<dyn Target>,
+    /// The id of the peer, as text.
+    pub(crate) node_id: String,
     address: String,
     /// The name of the peer in errors and logs.
     pub(crate) name: String,
@@ -56,25 +59,32 @@ pub(crate) struct Route<C: RaftTypeConfig> {
     pub(crate) counters: Arc<Counters>,
     /// Which address the next attempt uses.
     next_address: Mutex<AddressSource>,
-    control: Mutex<ControlSlot<C>>,
+    control: Mutex<ControlSlot>,
     /// The connections for appends. They close when no stream uses them.
-    appends: [Mutex<Weak<AppendConnection<C>>>; APPEND_CONNECTIONS],
+    appends: [Mutex<Weak<AppendConnection>>; APPEND_CONNECTIONS],
     line_is_fast: AtomicBool,
     /// The newest version of a cluster that the peer has shown to understand; 0 before it has answered.
     known_version: AtomicU16,
 }
 
-impl<C: RaftTypeConfig> Route<C> {
-    pub(crate) fn new(shared: Arc<SharedClient<C>>, node_id: C::NodeId, address: String) -> Arc<Self> {
+impl Route {
+    /// The route to `target`, whose id is shown as `node_id`. The pauses between attempts are drawn from `own_store`.
+    pub(crate) fn new(
+        shared: Arc<SharedClient>,
+        target: Box<dyn Target>,
+        node_id: String,
+        address: String,
+        StoreId(own_store): StoreId,
+        counters: Arc<Counters>,
+    ) -> Arc<Self> {
         let name = describe(&node_id, &address);
-        let own_store = shared.identity.identity().replica.store_id.0;
         let seed = own_store as u64 ^ (own_store >> 64) as u64 ^ u64::from(crc32fast::hash(name.as_bytes()));
         let outage = Arc::new(Outage::new(name.clone(), seed, &shared.options));
-        let counters = shared.traffic.of(node_id);
         Arc::new(Self {
             outage,
             counters,
             shared,
+            target,
             node_id,
             address,
             name,
@@ -96,11 +106,7 @@ impl<C: RaftTypeConfig> Route<C> {
     }
 
     /// Opens a stream on a new connection, and notes whether this succeeded.
-    pub(crate) async fn open(
-        &self,
-        kind: StreamKind,
-        body: FrameBody,
-    ) -> Result<Link<C::NodeId>, NetworkError> {
+    pub(crate) async fn open(&self, kind: StreamKind, body: FrameBody) -> Result<Link, NetworkError> {
         self.outage.gate(Instant::now())?;
         let counters = self.counters.of_kind(kind);
         match self.try_open(kind, body.counted(self.counters.clone(), kind)).await {
@@ -128,8 +134,8 @@ impl<C: RaftTypeConfig> Route<C> {
         self.outage.broke(Instant::now(), error);
     }
 
-    async fn try_open(&self, kind: StreamKind, body: FrameBody) -> Result<Link<C::NodeId>, OpenError> {
-        let elsewhere = self.shared.elsewhere.lock().get(&self.node_id).cloned();
+    async fn try_open(&self, kind: StreamKind, body: FrameBody) -> Result<Link, OpenError> {
+        let elsewhere = self.target.other_address();
         let elsewhere = elsewhere.filter(|address| *address != self.address);
         let source = *self.next_address.lock();
         let (result, used, other) = match (source, elsewhere) {
@@ -152,17 +158,16 @@ impl<C: RaftTypeConfig> Route<C> {
         address: &str,
         kind: StreamKind,
         body: FrameBody,
-    ) -> Result<Link<C::NodeId>, OpenError> {
+    ) -> Result<Link, OpenError> {
         let options = &self.shared.options;
         let stream = self.shared.dialer().for_http2().dial(address).await;
         let stream = stream.map_err(|reason| NetworkError::unreachable_because(name, reason))?;
         let round_trip = self.outage.round_trip();
         let authorization = self.shared.authorization();
         let destination =
-            Destination { name, node_id: self.node_id, address, kind, round_trip, authorization };
+            Destination { name, target: &*self.target, address, kind, round_trip, authorization };
         let begun = Instant::now();
-        let link =
-            connect::open_stream(destination, stream, self.shared.identity.identity(), body, options).await?;
+        let link = connect::open_stream(destination, stream, body, options).await?;
         self.outage.answered_after(begun.elapsed());
         self.known_version.store(link.known_version.0, Ordering::Relaxed);
         let cluster = self.shared.version();
@@ -173,40 +178,27 @@ impl<C: RaftTypeConfig> Route<C> {
         Ok(link)
     }
 
-    /// Asks the peer for what is damaged here.
-    pub(crate) async fn ask_for<T>(
+    /// Sends an encoded request for what is damaged here, and returns the answer.
+    pub(crate) fn ask_for_repair(
         &self,
-        group: u64,
-        wanted: Wanted<C::NodeId>,
+        body: Vec<u8>,
         within: Duration,
-        decode: impl FnOnce(&Bytes) -> Decoded<T>,
-    ) -> Result<T, NetworkError> {
-        let me = self.shared.identity.identity();
-        let hello = Hello {
-            cluster_name: me.cluster_name,
-            cluster_id: me.cluster_id,
-            from: me.replica,
-            to: self.node_id,
-        };
+    ) -> BoxFuture<'_, Result<Bytes, NetworkError>> {
         let request = PlainRequest {
             path: REPAIR_PATH,
             target: &self.name,
             address: &self.address,
-            body: wire::to_payload(&RepairRequest { hello, group, wanted }),
+            body,
             max_answer: self.options().max_append_bytes as usize,
             meant: None,
             authorization: self.shared.authorization(),
         };
-        let answer = request.send(self.shared.dialer(), self.options(), within, None).await?;
-        let answer = decode(&answer).map_err(|error| {
-            NetworkError::unreachable_because(&self.name, format!("its answer does not decode: {error}"))
-        })?;
-        answer.map_err(|error| error.into_network_error(&self.name, &self.counters))
+        request.send(self.shared.dialer(), self.options(), within, None).boxed()
     }
 
     /// The control connection, which is opened if there is none. The attempt continues even if the caller stops
     /// waiting: otherwise a caller with a short deadline would never get a connection that is slow to open.
-    pub(crate) async fn control(self: &Arc<Self>) -> Result<Arc<Control<C>>, NetworkError> {
+    pub(crate) async fn control(self: &Arc<Self>) -> Result<Arc<Control>, NetworkError> {
         let opening = {
             let mut slot = self.control.lock();
             match &*slot {
@@ -225,7 +217,7 @@ impl<C: RaftTypeConfig> Route<C> {
         opening.await
     }
 
-    fn start_control(self: &Arc<Self>) -> Opening<C> {
+    fn start_control(self: &Arc<Self>) -> Opening {
         let peer = self.clone();
         let attempt = tokio::spawn(async move {
             let result = Control::open(&peer).await;
@@ -250,7 +242,7 @@ impl<C: RaftTypeConfig> Route<C> {
     ///
     /// # Errors
     /// If the last attempt to connect has failed and it is too soon for another.
-    pub(crate) fn appends(self: &Arc<Self>, group: u64) -> Result<Arc<AppendConnection<C>>, NetworkError> {
+    pub(crate) fn appends(self: &Arc<Self>, group: u64) -> Result<Arc<AppendConnection>, NetworkError> {
         let mut slot = self.appends[group as usize % APPEND_CONNECTIONS].lock();
         if let Some(connection) = slot.upgrade().filter(|c| c.is_usable() && self.knows_the_version()) {
             return Ok(connection);

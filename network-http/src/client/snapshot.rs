@@ -5,26 +5,26 @@
 //! that was chosen at the beginning arrives, even if newer ones are built meanwhile. A peer of release 0.1.0 cannot resume.
 //! Then the call ends with an error, and its caller begins again with the newest snapshot.
 
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft_adapters::{
-    NetworkError, RaftTypeConfig, ReplicaOf, SendSnapshot, SnapshotHeaderOf, SnapshotReplyOf, SnapshotSource,
-    transfer_time,
-};
-use openraft_engine::{AppendResult, Backoff};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft_adapters::{NetworkError, SnapshotSource, transfer_time};
+use openraft_engine::{Backoff, StoreId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bulk;
 use super::connect::Link;
-use super::peer::Peer;
+use super::group_route::GroupRoute;
 use super::sent::SentPart;
 use crate::body::{FrameBody, Piece, ReadFrameError};
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 use crate::transfers::{Direction, Progress};
 use crate::wire::frame::{self, Frame, Kind};
-use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError, handshake};
+use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError};
 
 /// How many pieces may wait for the connection: a chunk and its head.
 const QUEUED_PIECES: usize = 2;
@@ -52,18 +52,20 @@ impl TransferError {
     }
 }
 
-/// See `RaftNetwork::offer_snapshot`.
-pub(crate) async fn offer<C: RaftTypeConfig>(
-    peer: Peer<C>,
+/// Waits until the peer can take a snapshot. See `RaftNetwork::offer_snapshot`.
+pub(super) fn offer(
+    peer: GroupRoute,
     within: Duration,
-) -> Result<SendSnapshot<C>, NetworkError> {
+) -> BoxFuture<'static, Result<Connection, NetworkError>> {
+    wait_for_place(peer, within).boxed()
+}
+
+async fn wait_for_place(peer: GroupRoute, within: Duration) -> Result<Connection, NetworkError> {
     let mut backoff = PAUSES;
     loop {
         let pause = backoff.next_pause();
         match Connection::open(&peer, within).await {
-            Ok(connection) => {
-                return Ok(Box::new(move |header, source| Box::pin(send(connection, header, source))));
-            }
+            Ok(connection) => return Ok(connection),
             Err(TransferError::Busy(_)) => {
                 tracing::debug!(
                     target = peer.route.name,
@@ -77,31 +79,67 @@ pub(crate) async fn offer<C: RaftTypeConfig>(
     }
 }
 
+/// A snapshot that is to be sent.
+pub(super) struct Outgoing {
+    pub(super) snapshot_id: String,
+    /// The payload of the frame that describes it.
+    pub(super) description: Vec<u8>,
+    pub(super) source: Box<dyn SnapshotSource>,
+}
+
+/// A transfer that the peer has answered. The caller decodes the answer, and says what has become of the snapshot.
+pub(super) struct Answered {
+    pub(super) frame: Frame,
+    progress: Progress,
+    connection: Connection,
+}
+
+impl Answered {
+    /// The store that the peer stated in the handshake.
+    pub(super) fn peer_store(&self) -> StoreId {
+        self.connection.link.peer_store
+    }
+
+    pub(super) fn installed(self) {
+        self.progress.done();
+    }
+
+    pub(super) fn declined(self, result: &dyn fmt::Debug) {
+        self.progress.given_up(&format_args!("the peer answered {result:?}"));
+    }
+
+    /// The answer is one that the peer must not send.
+    pub(super) fn malformed(self, reason: String) -> NetworkError {
+        let error = self.connection.bad(reason).error();
+        self.connection.peer.route.broke(StreamKind::Snapshot, &error);
+        self.progress.given_up(&error);
+        error
+    }
+}
+
 /// Sends the snapshot, on this connection and on others if it breaks.
-async fn send<C: RaftTypeConfig>(
-    mut connection: Connection<C>,
-    header: SnapshotHeaderOf<C>,
-    source: Box<dyn SnapshotSource>,
-) -> Result<SnapshotReplyOf<C>, NetworkError> {
+pub(super) fn send(
+    connection: Connection,
+    snapshot: Outgoing,
+) -> BoxFuture<'static, Result<Answered, NetworkError>> {
+    send_and_resume(connection, snapshot).boxed()
+}
+
+async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Result<Answered, NetworkError> {
+    let Outgoing { snapshot_id, description, source } = snapshot;
     let (peer, within) = (connection.peer.clone(), connection.within);
     let mut sent = SentPart::new(&*source);
     let mut progress = peer.route.transfers().begin(
-        connection.link.peer.node_id,
+        &peer.route.node_id,
         peer.group,
         Direction::Sending,
-        &header.meta.snapshot_id,
+        &snapshot_id,
         source.len(),
     );
     let mut backoff = PAUSES;
     loop {
-        let failure = match connection.transfer(&header, &mut sent, &mut progress).await {
-            Ok(reply) => {
-                match reply.result {
-                    AppendResult::Matched(_) => progress.done(),
-                    other => progress.given_up(&format_args!("the peer answered {other:?}")),
-                }
-                return Ok(reply);
-            }
+        let failure = match connection.transfer(&description, &mut sent, &mut progress).await {
+            Ok(frame) => return Ok(Answered { frame, progress, connection }),
             Err(failure) => failure,
         };
         if sent.stalls() == 0 {
@@ -117,7 +155,7 @@ async fn send<C: RaftTypeConfig>(
         }
         progress.broke();
         tracing::info!(
-            target = peer.route.name, snapshot = header.meta.snapshot_id, %error,
+            target = peer.route.name, snapshot = snapshot_id, %error,
             "the transfer of a snapshot broke; it continues when the peer is reached"
         );
         drop(connection);
@@ -132,12 +170,12 @@ async fn send<C: RaftTypeConfig>(
 }
 
 /// Connects again after a break. Returns `error`, with which the connection broke, if this takes too long.
-async fn reconnect<C: RaftTypeConfig>(
-    peer: &Peer<C>,
+async fn reconnect(
+    peer: &GroupRoute,
     within: Duration,
     backoff: &mut Backoff,
     error: NetworkError,
-) -> Result<Connection<C>, NetworkError> {
+) -> Result<Connection, NetworkError> {
     let attempts = async {
         loop {
             sleep(backoff.next_pause()).await;
@@ -152,11 +190,11 @@ async fn reconnect<C: RaftTypeConfig>(
 
 /// A connection to a peer that can take a snapshot, and this node's place for sending it. While a peer is out of reach or has
 /// no place, others get theirs.
-struct Connection<C: RaftTypeConfig> {
+pub(super) struct Connection {
     _place: OwnedSemaphorePermit,
-    peer: Peer<C>,
+    peer: GroupRoute,
     within: Duration,
-    link: Link<C::NodeId>,
+    link: Link,
     outbound: mpsc::Sender<Piece>,
 }
 
@@ -167,9 +205,9 @@ enum Step {
     Answered(Frame),
 }
 
-impl<C: RaftTypeConfig> Connection<C> {
+impl Connection {
     /// Waits for a place, connects, and waits until the peer says whether it can take a snapshot.
-    async fn open(peer: &Peer<C>, within: Duration) -> Result<Self, TransferError> {
+    async fn open(peer: &GroupRoute, within: Duration) -> Result<Self, TransferError> {
         let place = peer.route.transfers().place_to_send().await;
         let (outbound, body) = FrameBody::bounded(QUEUED_PIECES);
         let link = timeout(within, peer.route.open(StreamKind::Snapshot, body))
@@ -186,14 +224,13 @@ impl<C: RaftTypeConfig> Connection<C> {
     /// Sends the snapshot, or the rest of it.
     async fn transfer(
         &mut self,
-        header: &SnapshotHeaderOf<C>,
+        description: &[u8],
         sent: &mut SentPart<'_>,
         progress: &mut Progress,
-    ) -> Result<SnapshotReplyOf<C>, TransferError> {
+    ) -> Result<Frame, TransferError> {
         let length = sent.length();
-        if let Step::Answered(frame) = self
-            .send_frame(wire::to_frame(self.peer.group, Kind::SnapshotBegin, 0, &(header, length)))
-            .await?
+        if let Step::Answered(frame) =
+            self.send_frame(frame::encode_small(self.peer.group, Kind::SnapshotBegin, 0, description)).await?
         {
             return self.answer(&frame);
         }
@@ -310,17 +347,9 @@ impl<C: RaftTypeConfig> Connection<C> {
         Err(TransferError::Broken(error))
     }
 
-    fn answer(&self, frame: &Frame) -> Result<SnapshotReplyOf<C>, TransferError> {
+    fn answer(&self, frame: &Frame) -> Result<Frame, TransferError> {
         match frame.kind {
-            Kind::SnapshotReply => {
-                let reply: SnapshotReplyOf<C> =
-                    wire::from_frame(frame).map_err(|e| self.bad(e.to_string()))?;
-                let peer: ReplicaOf<C> = self.link.peer;
-                if !handshake::may_speak(peer, self.peer.group, reply.from) {
-                    return Err(self.bad(format!("{} answered on the stream of {peer}", reply.from)));
-                }
-                Ok(reply)
-            }
+            Kind::SnapshotReply => Ok(frame.clone()),
             Kind::Error => {
                 let error: WireError = wire::from_frame(frame).map_err(|e| self.bad(e.to_string()))?;
                 let busy = error == WireError::Overloaded;

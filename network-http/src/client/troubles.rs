@@ -6,13 +6,14 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::NetworkError;
 use openraft_engine::NodeId;
 use parking_lot::Mutex;
 
 use super::outage::Outage;
 
-pub(super) type Outages<NID> = Arc<Mutex<BTreeMap<(NID, String), Weak<Outage>>>>;
+pub(super) type Outages<NID> = Arc<Mutex<LiteMap<(NID, String), Weak<Outage>>>>;
 
 /// For an operator: the peers that this node cannot reach, or that refuse its messages. This value does not keep the
 /// network's connections open.
@@ -27,23 +28,25 @@ impl<NID: NodeId> Troubles<NID> {
     /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them, each with
     /// the reason. Only peers that the core uses are listed.
     pub fn list(&self) -> BTreeMap<NID, NetworkError> {
-        let outages = self.0.lock();
-        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble()?))).collect()
+        self.by_peer(&Outage::trouble)
     }
 
     /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
     pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
-        let outages = self.0.lock();
-        outages
-            .iter()
-            .filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.trouble_of(group)?)))
-            .collect()
+        self.by_peer(&|outage| outage.trouble_of(group))
     }
 
     /// The approximate time for a message to each peer and its answer.
     pub fn round_trips(&self) -> BTreeMap<NID, Duration> {
-        let outages = self.0.lock();
-        outages.iter().filter_map(|((id, _), outage)| Some((*id, outage.upgrade()?.round_trip()?))).collect()
+        self.by_peer(&Outage::round_trip)
+    }
+
+    fn by_peer<T>(&self, read: &dyn Fn(&Outage) -> Option<T>) -> BTreeMap<NID, T> {
+        let mut found = BTreeMap::new();
+        for ((id, _), outage) in self.0.lock().iter() {
+            found.extend(outage.upgrade().and_then(|outage| read(&outage)).map(|value| (*id, value)));
+        }
+        found
     }
 }
 

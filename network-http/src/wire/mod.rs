@@ -15,7 +15,9 @@ pub(crate) mod snapshot_content;
 
 use bytes::Bytes;
 use http::HeaderMap;
-use openraft_adapters::{AppendEntriesRequest, EntryBatch, EntryRange, RaftTypeConfig, ServerError, codec};
+use openraft_adapters::{
+    AppendEntriesRequest, EntryBatch, EntryRange, Identity, RaftTypeConfig, ServerError, codec,
+};
 use openraft_engine::{AppendHeader, ClusterId, ClusterVersion, Replica};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -111,6 +113,13 @@ pub(crate) struct Hello<NID> {
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) from: Replica<NID>,
     pub(crate) to: NID,
+}
+
+impl<NID> Hello<NID> {
+    /// What the node with this identity says to the node `to`.
+    pub(crate) fn new(me: Identity<NID>, to: NID) -> Self {
+        Self { cluster_name: me.cluster_name, cluster_id: me.cluster_id, from: me.replica, to }
+    }
 }
 
 /// The answer to a [`Hello`]. On the wire, the wire version comes before it. The format of a refusal must stay the same
