@@ -1,13 +1,19 @@
-//! The answer to a request, whether this crate or the application gives it.
+//! The types of answers: to a request, from this crate or the application, and to a message on a stream.
 
 use std::error::Error;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::Response;
 use http_body_util::Either;
 use http_body_util::combinators::UnsyncBoxBody;
+use openraft_adapters::ServerError;
+use serde::Serialize;
 
 use crate::body::FrameBody;
+use crate::wire;
+use crate::wire::frame::Kind;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of an answer of this crate, or of the application.
@@ -27,4 +33,16 @@ impl From<HandlerError> for BoxError {
     fn from(failed: HandlerError) -> Self {
         failed.0
     }
+}
+
+/// The kind and the payload of the answer to a message on a stream, or why the core gives none.
+pub(super) type CoreAnswer = Result<(Kind, Vec<u8>), ServerError>;
+pub(super) type Answering = BoxFuture<'static, CoreAnswer>;
+
+/// Encodes the reply of a core when it comes.
+pub(super) fn encoded<A: Serialize + 'static>(
+    kind: Kind,
+    reply: BoxFuture<'static, Result<A, ServerError>>,
+) -> Answering {
+    reply.map(move |reply| reply.map(|reply| (kind, wire::to_payload(&reply)))).boxed()
 }

@@ -5,21 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt};
-use http::{Request, Response};
-use hyper::body::{Body, Incoming};
+use futures::future::BoxFuture;
+use http::Request;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use openraft_adapters::RaftTypeConfig;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
-use tower_service::Service;
 
-use super::answer::{Answered, BoxError};
+use super::answer::Answered;
+use super::application::Application;
 use super::executor::Requests;
 use super::executor::one_task::OneTask;
 use super::origin::Origin;
@@ -46,34 +44,27 @@ const PROBES: u32 = 3;
 type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Answered> + Send>;
 
 /// Serves one connection until it ends, makes no request for too long, or the server stops.
-pub(super) async fn run<C, S, B>(
+pub(super) async fn run(
     stream: TcpStream,
     address_serves: Role,
-    node: Arc<SharedServer<C>>,
-    app: S,
+    server: Arc<SharedServer>,
+    app: Box<dyn Application>,
     busy: mpsc::Sender<()>,
     place: Arc<ConnectionPlace>,
-) where
-    C: RaftTypeConfig,
-    S: Service<Request<Incoming>, Response = Response<B>> + Clone + Send + 'static,
-    S::Future: Send,
-    S::Error: Into<BoxError>,
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+) {
     let Ok(remote) = stream.peer_addr() else { return };
     // If this fails, the connection still works.
     let _ = prepare(&stream);
-    let stream = match &node.tls {
+    let stream = match &server.tls {
         None => Connection::plain(stream),
-        Some(tls) => match accept(tls, stream, remote, &node, &place).await {
+        Some(tls) => match accept(tls, stream, remote, &server, &place).await {
             Some(stream) => stream,
             None => return,
         },
     };
-    let certified = stream.shown().map(|shown| shown.certified(&node.identity.identity().cluster_name));
+    let certified = stream.shown().map(|shown| shown.certified(&server.peers.cluster_name()));
     let only_tls =
-        node.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require || tls.has_roles());
+        server.tls.as_ref().is_some_and(|tls| tls.present_mode() == TlsMode::Require || tls.has_roles());
     let origin = Arc::new(Origin {
         remote,
         busy: Mutex::new(Some(busy)),
@@ -83,9 +74,8 @@ pub(super) async fn run<C, S, B>(
         visitor: Visitor::new(remote, address_serves, certified, only_tls),
         in_plain_text: OnceLock::new(),
     });
-    let (limits, phase, of_requests) = (node.limits.clone(), node.phase.clone(), origin.clone());
-    let handler =
-        move |request| routing::handle(request, node.clone(), app.clone(), of_requests.clone()).boxed();
+    let (limits, phase, of_requests) = (server.limits.clone(), server.phase.clone(), origin.clone());
+    let handler = move |request| routing::handle(request, &server, &*app, &of_requests);
     in_one_task(stream, Box::new(handler), limits, phase, origin).await;
 }
 
@@ -99,7 +89,7 @@ fn prepare(stream: &TcpStream) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
-/// Runs the connection and its short requests. Nothing here is generic, so hyper's server is compiled once for all applications.
+/// Runs the connection and its short requests.
 fn in_one_task(
     stream: Connection,
     handler: Handler,
@@ -166,28 +156,28 @@ async fn serve(
 }
 
 /// Does the handshake of TLS, if the client begins one. Returns `None` if the connection must close.
-async fn accept<C: RaftTypeConfig>(
+async fn accept(
     tls: &Tls,
     stream: TcpStream,
     remote: SocketAddr,
-    node: &SharedServer<C>,
+    server: &SharedServer,
     place: &ConnectionPlace,
 ) -> Option<Connection> {
     let accepted = tokio::select! {
         biased;
         accepted = tls.accept(stream) => accepted,
-        () = reached(node.phase.clone(), Phase::Draining) => return None,
+        () = reached(server.phase.clone(), Phase::Draining) => return None,
         () = place.must_make_room() => return None,
-        () = tokio::time::sleep(node.limits.header_timeout) => return None,
+        () = tokio::time::sleep(server.limits.header_timeout) => return None,
     };
     match accepted {
         Ok(stream) => Some(stream),
         Err(rejected) => {
             if let Some(rejected) = rejected {
-                node.refusals.log(&remote.ip().to_string(), &rejected.reason);
+                server.refusals.log(&remote.ip().to_string(), &rejected.reason);
                 tokio::select! {
                     biased;
-                    () = reached(node.phase.clone(), Phase::Draining) => {}
+                    () = reached(server.phase.clone(), Phase::Draining) => {}
                     () = place.must_make_room() => {}
                     () = rejected.close() => {}
                 }

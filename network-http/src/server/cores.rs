@@ -28,11 +28,11 @@ struct Cores<C: RaftTypeConfig> {
     first: OnceLock<Arc<dyn RaftServer<C>>>,
     others: RwLock<LiteMap<u64, Arc<dyn RaftServer<C>>>>,
     /// The snapshots that peers send to the cores.
-    snapshots: Intake<C>,
+    snapshots: Arc<Intake>,
     /// Answers requests about groups, if this node can have several.
     groups: OnceLock<Arc<dyn GroupServer<C>>>,
     /// Keeps peers without the token away from the cores.
-    guard: Guard,
+    guard: Arc<Guard>,
 }
 
 impl<C: RaftTypeConfig> RaftSlot<C> {
@@ -43,13 +43,13 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
 
     /// Places without a core. The cores receive their snapshots within the limits of `transfers`.
     pub fn with_transfers(transfers: SnapshotTransfers) -> Self {
-        let snapshots = Intake::new(transfers);
+        let snapshots = Arc::new(Intake::new(transfers));
         Self(Arc::new(Cores {
             first: OnceLock::new(),
             others: RwLock::default(),
             snapshots,
             groups: OnceLock::new(),
-            guard: Guard::default(),
+            guard: Arc::default(),
         }))
     }
 
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.guard.guards_data.set(Box::new(condition)).is_ok()
     }
 
-    pub(super) fn guard(&self) -> &Guard {
+    pub(super) fn guard(&self) -> &Arc<Guard> {
         &self.0.guard
     }
 
@@ -130,7 +130,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.groups.get()
     }
 
-    pub(super) fn snapshots(&self) -> &Intake<C> {
+    pub(super) fn snapshots(&self) -> &Arc<Intake> {
         &self.0.snapshots
     }
 

@@ -3,29 +3,15 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use futures::future::{self, FutureExt};
+use futures::{FutureExt, future};
+use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use openraft_adapters::{JoinReply, RaftTypeConfig};
 use openraft_engine::ClusterVersion;
 use tokio::sync::Notify;
 
-use super::origin::Origin;
-use super::shared::SharedServer;
-use crate::body::FrameBody;
-use crate::options::MAX_SMALL_FRAME_BYTES;
 use crate::role::Role;
 use crate::tokens::TokenSet;
-use crate::wire::frame::Kind;
-use crate::wire::{
-    self, FORM_PATH, GROUP_PATH, HelloReply, JOIN_PATH, REPAIR_PATH, StreamKind, WIRE_VERSION,
-};
-
-/// The body of an answer, or the status and the text of an error.
-type PeerAnswer = Result<FrameBody, (StatusCode, String)>;
+use crate::wire::{self, FORM_PATH, GROUP_PATH, REPAIR_PATH, StreamKind};
 
 const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
 const SENDS_NONE: &str = "it has a network of its application, which does not send the token";
@@ -86,6 +72,21 @@ impl Guard {
         }
     }
 
+    /// Decides whether this node sends the token that these headers have.
+    ///
+    /// # Errors
+    /// The reason for the node that asks, if it does not.
+    pub(super) fn compare(&self, headers: &HeaderMap) -> Result<(), &'static str> {
+        match self.tokens.get() {
+            None => Err(HAS_NONE),
+            Some(_) if !self.sends_token() => Err(SENDS_NONE),
+            Some(tokens) if !tokens.own_is_in(headers) => {
+                Err("it sends another token: the first line of the file must be the same on all nodes")
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
     /// Waits until a stream that was opened with these headers would be refused, and returns the reason.
     pub(super) async fn until_refused(&self, kind: StreamKind, headers: &HeaderMap) -> String {
         loop {
@@ -107,50 +108,10 @@ impl Guard {
     }
 }
 
-/// Refuses a request, in the form that nodes of all releases expect on its path.
-pub(super) async fn refuse<C: RaftTypeConfig>(
-    request: Request<Incoming>,
-    node: &SharedServer<C>,
-    origin: &Origin,
-    reason: String,
-) -> PeerAnswer {
-    node.refusals.log(&origin.remote.ip().to_string(), &reason);
-    if StreamKind::from_path(request.uri().path()).is_some() {
-        let refused = HelloReply::<C::NodeId>::Refused { reason, lasting: true };
-        return Ok(FrameBody::fixed(wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused)));
-    }
-    let joins = request.uri().path() == JOIN_PATH;
-    // If a part of the request stayed unread, the peer might not get the answer.
-    let rest = Limited::new(request.into_body(), MAX_SMALL_FRAME_BYTES as usize).collect();
-    let _ = tokio::time::timeout(node.limits.handshake_timeout, rest).await;
-    if joins {
-        // After an error, the node would go on asking.
-        return Ok(FrameBody::fixed(Bytes::from(wire::to_payload(&JoinReply::<C::Node>::Refused {
-            reason,
-        }))));
-    }
-    Err((StatusCode::FORBIDDEN, reason))
-}
-
-/// Answers a node that asks whether this one sends the same token as it does. If so, the answer is this node's replica.
-pub(super) fn compare<C: RaftTypeConfig>(headers: &HeaderMap, node: &SharedServer<C>) -> PeerAnswer {
-    let refused = |reason: &str| Err((StatusCode::FORBIDDEN, reason.to_owned()));
-    let guard = node.raft.guard();
-    match guard.tokens.get() {
-        _ if node.raft.version().is_none() => refused("it is starting"),
-        None => refused(HAS_NONE),
-        Some(_) if !guard.sends_token() => refused(SENDS_NONE),
-        Some(tokens) if !tokens.own_is_in(headers) => {
-            refused("it sends another token: the first line of the file must be the same on all nodes")
-        }
-        Some(_) => Ok(FrameBody::fixed(Bytes::from(wire::to_payload(&node.identity.identity().replica)))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::KNOWN_VERSION_HEADER;
+    use crate::wire::{JOIN_PATH, KNOWN_VERSION_HEADER};
 
     const NODE: &str = "the-token-of-all-the-nodes";
     const OPERATOR: &str = "the-token-of-an-operator";

@@ -9,14 +9,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use litemap::{Entry, LiteMap};
-use openraft_adapters::{
-    RaftServer, RaftTypeConfig, ReplicaOf, ServerError, SnapshotHeaderOf, SnapshotMetaOf, SnapshotSink,
-    VoteOf,
-};
+use openraft_adapters::{ServerError, SnapshotSink};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::snapshot_offer::{Header, SnapshotOffer};
 use crate::task;
 use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
 use crate::wire::snapshot_content::SnapshotContent;
@@ -25,23 +23,23 @@ use crate::wire::snapshot_content::SnapshotContent;
 const END_WITHIN: Duration = Duration::from_secs(5);
 
 /// The snapshots that this node is receiving.
-pub(crate) struct Intake<C: RaftTypeConfig> {
+pub(super) struct Intake {
     transfers: SnapshotTransfers,
-    state: Arc<Mutex<IntakeState<C>>>,
+    state: Arc<Mutex<IntakeState>>,
 }
 
-struct IntakeState<C: RaftTypeConfig> {
+struct IntakeState {
     /// How many transfers have begun.
     begun: u64,
     /// The transfer under way, by group.
-    current: LiteMap<u64, Current<C>>,
+    current: LiteMap<u64, Current>,
     /// What is kept, by group.
-    kept: LiteMap<u64, KeptPart<C>>,
+    kept: LiteMap<u64, KeptPart>,
 }
 
 /// A transfer under way.
-struct Current<C: RaftTypeConfig> {
-    vote: VoteOf<C>,
+struct Current {
+    header: Arc<dyn Header>,
     /// Whether everything has arrived, and the snapshot is being installed.
     installs: bool,
     /// Whether what has arrived may be kept. Not if the group was removed.
@@ -52,23 +50,22 @@ struct Current<C: RaftTypeConfig> {
     ended: watch::Receiver<()>,
 }
 
-struct KeptPart<C: RaftTypeConfig> {
+struct KeptPart {
     /// The number of the transfer that has left this.
     number: u64,
-    arrived: ReceivedPart<C>,
+    arrived: ReceivedPart,
     _bytes: KeptBytes,
 }
 
 /// The part of a snapshot that has arrived.
-pub(super) struct ReceivedPart<C: RaftTypeConfig> {
-    from: ReplicaOf<C>,
-    meta: SnapshotMetaOf<C>,
+pub(super) struct ReceivedPart {
+    header: Arc<dyn Header>,
     pub(super) content: SnapshotContent,
     pub(super) progress: Progress,
     pub(super) sink: Box<dyn SnapshotSink>,
 }
 
-impl<C: RaftTypeConfig> ReceivedPart<C> {
+impl ReceivedPart {
     /// Gives the transfer up for this reason.
     pub(super) async fn delete(self, reason: &(dyn fmt::Display + Sync)) {
         self.progress.given_up(reason);
@@ -77,16 +74,16 @@ impl<C: RaftTypeConfig> ReceivedPart<C> {
 }
 
 /// The right to receive a snapshot for a group, until this is dropped.
-pub(super) struct Transfer<C: RaftTypeConfig> {
+pub(super) struct Transfer {
     group: u64,
     number: u64,
-    state: Arc<Mutex<IntakeState<C>>>,
+    state: Arc<Mutex<IntakeState>>,
     /// Completes when this transfer must end, because another one waits or the group was removed.
     pub(super) stopped: oneshot::Receiver<()>,
     _ends: watch::Sender<()>,
 }
 
-impl<C: RaftTypeConfig> Transfer<C> {
+impl Transfer {
     /// Everything has arrived. From now on, no other transfer takes the place of this one.
     pub(super) fn installs(&self) {
         if let Some(current) = self.state.lock().current.get_mut(&self.group) {
@@ -95,14 +92,14 @@ impl<C: RaftTypeConfig> Transfer<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Transfer<C> {
+impl Drop for Transfer {
     fn drop(&mut self) {
         self.state.lock().current.remove(&self.group);
     }
 }
 
-impl<C: RaftTypeConfig> Intake<C> {
-    pub(crate) fn new(transfers: SnapshotTransfers) -> Self {
+impl Intake {
+    pub(super) fn new(transfers: SnapshotTransfers) -> Self {
         let state = IntakeState { begun: 0, current: LiteMap::new(), kept: LiteMap::new() };
         Self { transfers, state: Arc::new(Mutex::new(state)) }
     }
@@ -117,18 +114,24 @@ impl<C: RaftTypeConfig> Intake<C> {
     ///
     /// # Errors
     /// If the transfer under way comes from a later leader, is being installed, or does not end soon.
-    pub(super) async fn begin(&self, group: u64, vote: VoteOf<C>) -> Result<Transfer<C>, ServerError> {
+    pub(super) async fn begin(&self, group: u64, header: &Arc<dyn Header>) -> Result<Transfer, ServerError> {
         let refused = |reason: &str| ServerError::Refused(reason.to_owned());
         let deadline = Instant::now() + END_WITHIN;
         loop {
             let mut before = {
                 let state = &mut *self.state.lock();
                 match state.current.entry(group) {
-                    Entry::Occupied(place) => place.into_mut().preempt(vote).map_err(refused)?,
+                    Entry::Occupied(place) => place.into_mut().preempt(&**header).map_err(refused)?,
                     Entry::Vacant(place) => {
                         let (stop, stopped) = oneshot::channel();
                         let (ends, ended) = watch::channel(());
-                        place.insert(Current { vote, installs: false, keeps: true, stop: Some(stop), ended });
+                        place.insert(Current {
+                            header: header.clone(),
+                            installs: false,
+                            keeps: true,
+                            stop: Some(stop),
+                            ended,
+                        });
                         state.begun += 1;
                         let (number, state) = (state.begun, self.state.clone());
                         return Ok(Transfer { group, number, state, stopped, _ends: ends });
@@ -141,39 +144,35 @@ impl<C: RaftTypeConfig> Intake<C> {
         }
     }
 
-    /// Returns what has arrived of the snapshot of `length` bytes that `header` describes: what was kept for the group, if it
+    /// Returns what has arrived of the snapshot that is offered: what was kept for the group, if it
     /// is of the same snapshot from the same sender, or else nothing, with a new sink.
     ///
     /// # Errors
-    /// If `core` opens no sink.
+    /// If the core opens no sink.
     pub(super) async fn arrived(
         &self,
-        transfer: &Transfer<C>,
-        core: &dyn RaftServer<C>,
-        header: &SnapshotHeaderOf<C>,
-        length: u64,
-    ) -> Result<ReceivedPart<C>, ServerError> {
+        transfer: &Transfer,
+        offer: &SnapshotOffer,
+    ) -> Result<ReceivedPart, ServerError> {
+        let (header, length) = (&offer.header, offer.length);
         let kept = self.state.lock().kept.remove(&transfer.group);
         if let Some(KeptPart { arrived, .. }) = kept {
-            if arrived.from == header.from
-                && arrived.meta == header.meta
-                && arrived.content.length() == length
-            {
+            if arrived.header.is_same_snapshot(&**header) && arrived.content.length() == length {
                 return Ok(arrived);
             }
             arrived.delete(&"another one is received").await;
         }
-        let sink = core.begin_snapshot(header.clone()).await?;
-        let id = &header.meta.snapshot_id;
+        let sink = offer.core.begin().await?;
+        let id = header.snapshot_id();
         let progress =
-            self.transfers.begin(header.from.node_id, transfer.group, Direction::Receiving, id, length);
+            self.transfers.begin(header.sender(), transfer.group, Direction::Receiving, id, length);
         let content = SnapshotContent::new(length);
-        Ok(ReceivedPart { from: header.from, meta: header.meta.clone(), content, progress, sink })
+        Ok(ReceivedPart { header: header.clone(), content, progress, sink })
     }
 
     /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if the sender
     /// cannot resume, or if the group was removed.
-    pub(super) async fn keep(&self, transfer: &Transfer<C>, arrived: ReceivedPart<C>, resumes: bool) {
+    pub(super) async fn keep(&self, transfer: &Transfer, arrived: ReceivedPart, resumes: bool) {
         let limits = self.transfers.limits();
         let written = arrived.content.written();
         let wanted = resumes && written > 0 && !limits.resume_within.is_zero();
@@ -218,13 +217,13 @@ impl<C: RaftTypeConfig> Intake<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Current<C> {
-    /// Ends this transfer, so that another one under `vote` can begin. Returns a channel that closes when it has ended.
+impl Current {
+    /// Ends this transfer, so that the one that `header` describes can begin. Returns a channel that closes when it has ended.
     ///
     /// # Errors
     /// Why the other one cannot begin.
-    fn preempt(&mut self, vote: VoteOf<C>) -> Result<watch::Receiver<()>, &'static str> {
-        if self.vote > vote {
+    fn preempt(&mut self, header: &dyn Header) -> Result<watch::Receiver<()>, &'static str> {
+        if self.header.has_later_leader_than(header) {
             return Err("a later leader sends a snapshot");
         }
         if self.installs {
@@ -235,14 +234,9 @@ impl<C: RaftTypeConfig> Current<C> {
     }
 }
 
-impl<C: RaftTypeConfig> IntakeState<C> {
+impl IntakeState {
     /// Keeps what has arrived in this transfer. Returns it if it may not be kept.
-    fn keep(
-        &mut self,
-        transfer: &Transfer<C>,
-        arrived: ReceivedPart<C>,
-        bytes: KeptBytes,
-    ) -> Option<ReceivedPart<C>> {
+    fn keep(&mut self, transfer: &Transfer, arrived: ReceivedPart, bytes: KeptBytes) -> Option<ReceivedPart> {
         if !self.current.get(&transfer.group).is_some_and(|current| current.keeps) {
             return Some(arrived);
         }
@@ -253,11 +247,7 @@ impl<C: RaftTypeConfig> IntakeState<C> {
 }
 
 /// Deletes what the transfer `number` to `group` has left, if the rest does not come `within` this time.
-async fn delete_later<C: RaftTypeConfig>(
-    state: Weak<Mutex<IntakeState<C>>>,
-    (group, number): (u64, u64),
-    within: Duration,
-) {
+async fn delete_later(state: Weak<Mutex<IntakeState>>, (group, number): (u64, u64), within: Duration) {
     sleep(within).await;
     let Some(state) = state.upgrade() else { return };
     let kept = match state.lock().kept.entry(group) {
@@ -269,27 +259,44 @@ async fn delete_later<C: RaftTypeConfig>(
 
 #[cfg(test)]
 mod tests {
+    use openraft_adapters::SnapshotHeaderOf;
     use openraft_engine::Vote;
 
     use super::*;
     use crate::T;
+    use crate::server::snapshot_offer::TypedHeader;
+
+    fn under(vote: Vote<u64>) -> Arc<dyn Header> {
+        let (from, to, meta) = Default::default();
+        Arc::new(TypedHeader::<T>(SnapshotHeaderOf::<T> {
+            from,
+            admitted: None,
+            to,
+            vote,
+            position: 0,
+            meta,
+        }))
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_begins_only_when_the_one_before_it_has_ended() {
-        let intake = Intake::<T>::new(SnapshotTransfers::default());
-        let vote = Vote::new_committed(2, 1);
-        let mut first = intake.begin(0, vote).await.unwrap();
+        let intake = Intake::new(SnapshotTransfers::default());
+        let header = under(Vote::new_committed(2, 1));
+        let mut first = intake.begin(0, &header).await.unwrap();
         for _ in 0..2 {
-            assert!(intake.begin(0, vote).await.is_err());
+            assert!(intake.begin(0, &header).await.is_err());
             assert!(
                 first.stopped.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed)
             );
         }
-        let _other_group = intake.begin(1, vote).await.unwrap();
-        let (second, ()) = tokio::join!(intake.begin(0, vote), async { drop(first) });
+        let _other_group = intake.begin(1, &header).await.unwrap();
+        let (second, ()) = tokio::join!(intake.begin(0, &header), async { drop(first) });
         let second = second.unwrap();
-        assert!(intake.begin(0, Vote::new_committed(1, 3)).await.is_err(), "it comes from an earlier leader");
+        assert!(
+            intake.begin(0, &under(Vote::new_committed(1, 3))).await.is_err(),
+            "it comes from an earlier leader"
+        );
         second.installs();
-        assert!(intake.begin(0, vote).await.is_err(), "the snapshot is being installed");
+        assert!(intake.begin(0, &header).await.is_err(), "the snapshot is being installed");
     }
 }

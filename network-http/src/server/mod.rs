@@ -1,17 +1,22 @@
 //! The server: one address for peers and for clients, HTTP/1.1 and HTTP/2.
 //!
-//! - this file: the parts of a server, how it accepts connections, and how it stops.
-//! - `listeners`: its addresses. `shared`: what all its connections share.
+//! Only this file, `cores`, `typed`, `snapshot_offer` and `application` know the application's types.
+//!
+//! - this file: the parts of a server. `cores`: the core of each group.
+//! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its connections share.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other end.
 //! - `executor`: in which task each request runs.
-//! - `routing`: where each request goes. `answer`: the type of its answer. `refusal`: the answer if it is not served.
+//! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's routes.
+//! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
 //! - `peer_requests`: the requests of other nodes. `guard`: which of them must have the token.
 //! - `stream`: one stream of a peer, from the handshake to its end.
-//! - `cores`: the core of each group.
-//! - `intake`: which snapshots are received, and what is kept of one whose connection broke.
+//! - `service`: what these two ask of the node. `typed` decodes it and calls the cores.
+//! - `snapshot_offer`: a snapshot that a peer describes. `intake`: which are received, and what is kept after a break.
 
+mod accept;
 mod answer;
+mod application;
 mod connection;
 mod cores;
 mod executor;
@@ -22,34 +27,33 @@ mod origin;
 mod peer_requests;
 mod places;
 mod refusal;
+mod refusal_log;
 mod routing;
+mod service;
 mod shared;
+mod snapshot_offer;
 mod stream;
+mod typed;
 mod visitor;
 
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::FutureExt;
 use http::{Request, Response};
 use hyper::body::{Body, Incoming};
 use openraft_adapters::{FormationServer, IdentityStore, JoinServer, RaftTypeConfig};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::options::ServerLimits;
-use crate::task;
 use crate::tls::Tls;
+use accept::Server;
+use application::Routes;
 pub use cores::RaftSlot;
 pub use listeners::Listeners;
-use places::Places;
-use shared::{Phase, SharedServer};
+use typed::TypedService;
 pub use visitor::Visitor;
 
 /// The parts that a server needs.
@@ -129,56 +133,8 @@ pub async fn serve_on<C, S, B>(
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
     let ServerParts { identity, raft, formation, join, app, limits } = parts;
-    let (phase, phase_seen) = watch::channel(Phase::Serving);
-    let places = Places::new(limits.max_connections);
-    let slot = raft.clone();
-    let drain_timeout = limits.drain_timeout;
-    let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
-    let _keeps_tokens =
-        raft.guard().tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
-    let node = Arc::new(SharedServer {
-        identity,
-        raft,
-        formation,
-        join,
-        limits,
-        tls,
-        phase: phase_seen,
-        refusals: Arc::default(),
-    });
-    // Every connection that serves clients has a clone of `busy`. When all clones are dropped, no client is left.
-    let (busy, mut idle) = mpsc::channel::<()>(1);
-    let mut connections = JoinSet::new();
-    tokio::pin!(shutdown);
-    loop {
-        let (stream, serves) = tokio::select! {
-            biased;
-            () = &mut shutdown => break,
-            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            accepted = listeners.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // Usually there are no file descriptors left. Wait until some connections have ended.
-                    tracing::warn!(%error, "no connection can be accepted");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            },
-        };
-        let (node, app, busy) = (node.clone(), app.clone(), busy.clone());
-        if let Some(connection) =
-            places.occupy(serves, move |place| connection::run(stream, serves, node, app, busy, place))
-        {
-            connections.spawn(connection.boxed());
-        }
-    }
-    drop(listeners);
-    drop(busy);
-    let _ = phase.send(Phase::Draining);
-    if timeout(drain_timeout, idle.recv()).await.is_err() {
-        tracing::warn!(?drain_timeout, "some requests of clients had not finished when the server stopped");
-    }
-    let _ = phase.send(Phase::Cut);
-    while connections.join_next().await.is_some() {}
-    slot.snapshots().clear().await;
+    let (guard, intake) = (raft.guard().clone(), raft.snapshots().clone());
+    let peers = Box::new(TypedService { identity, raft, formation, join });
+    let server = Server { listeners, peers, app: Box::new(Routes(app)), guard, intake, limits, tls };
+    server.run(Box::pin(shutdown)).await;
 }

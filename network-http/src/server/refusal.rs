@@ -1,11 +1,12 @@
 //! The answers to requests that are not served. Their connections end.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Either, Limited};
 use hyper::body::Incoming;
-use openraft_adapters::RaftTypeConfig;
 
 use super::answer::{Answered, AnyBody, HandlerError};
 use super::origin::Origin;
@@ -13,36 +14,35 @@ use super::shared::SharedServer;
 use crate::body::FrameBody;
 use crate::options::MAX_SMALL_FRAME_BYTES;
 use crate::tls::REQUIRES_TLS_HEADER;
-use crate::wire::frame::Kind;
-use crate::wire::{self, HelloReply, StreamKind, VERSION_HEADER, WIRE_VERSION};
+use crate::wire::handshake::Refusal;
+use crate::wire::{StreamKind, VERSION_HEADER, WIRE_VERSION};
 
 /// Answers a client that is not served, and ends its connection.
-pub(super) async fn turn_away<C: RaftTypeConfig>(
+async fn turn_away(
     request: Request<Incoming>,
-    node: &SharedServer<C>,
+    server: &SharedServer,
     origin: &Origin,
     mut response: Response<FrameBody>,
 ) -> Response<AnyBody> {
     let version = request.version();
     // If the connection closed with a part of the request unread, the client might not get the answer.
     let rest = Limited::new(request.into_body(), MAX_SMALL_FRAME_BYTES as usize).collect();
-    let _ = tokio::time::timeout(node.limits.handshake_timeout, rest).await;
+    let _ = tokio::time::timeout(server.limits.handshake_timeout, rest).await;
     origin.end_after(version, &mut response);
     response.map(Either::Left)
 }
 
 /// Refuses a request for good. Nodes of all releases understand the answer, and so do the clients of `openraft-node`: nothing was
 /// done.
-pub(super) async fn refuse<C: RaftTypeConfig>(
+pub(super) async fn refuse(
     request: Request<Incoming>,
-    node: &SharedServer<C>,
-    origin: &Origin,
-    reason: &str,
+    server: Arc<SharedServer>,
+    origin: Arc<Origin>,
+    reason: &'static str,
 ) -> Answered {
     let body = match request.uri().path() {
         path if StreamKind::from_path(path).is_some() => {
-            let refused = HelloReply::<C::NodeId>::Refused { reason: reason.to_owned(), lasting: true };
-            let frame = wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &refused);
+            let frame = Refusal { reason: reason.to_owned(), lasting: true }.to_frame();
             return Ok(Response::new(Either::Left(FrameBody::fixed(frame))));
         }
         path if path.starts_with("/raft/") => reason.to_owned(),
@@ -54,15 +54,22 @@ pub(super) async fn refuse<C: RaftTypeConfig>(
     }
     let response =
         response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
-    Ok(turn_away(request, node, origin, response.map_err(HandlerError::of)?).await)
+    Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
 /// The answer to a client for which there is no connection left. It has the form of all errors of `openraft-node`, so that
 /// its clients know that nothing was done.
-pub(super) fn full(max: usize) -> http::Result<Response<FrameBody>> {
+pub(super) async fn no_place(
+    request: Request<Incoming>,
+    server: Arc<SharedServer>,
+    origin: Arc<Origin>,
+) -> Answered {
+    let max = origin.place.max();
     let message =
         format!("this node has {max} connections, which is its limit: ask another node, or this one later");
     let body = format!("{{\"code\":\"not_ready\",\"message\":\"{message}\"}}");
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header(RETRY_AFTER, "1");
-    response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)))
+    let response =
+        response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
+    Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }

@@ -1,17 +1,16 @@
 //! Where each request goes: to the application, to the part that serves peers, or back with a refusal.
 
-use std::future::poll_fn;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::header::ORIGIN;
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt, Either};
-use hyper::body::{Body, Incoming};
-use openraft_adapters::RaftTypeConfig;
-use tower_service::Service;
+use http::{Method, Request};
+use http_body_util::Either;
+use hyper::body::Incoming;
 
-use super::answer::{Answered, BoxError, HandlerError};
+use super::answer::{Answered, HandlerError};
+use super::application::Application;
 use super::origin::Origin;
 use super::shared::SharedServer;
 use super::{peer_requests, refusal};
@@ -26,27 +25,21 @@ const NOT_FOR_PEERS: &str =
 const NO_NODE: &str = "your certificate is not that of a node: it lacks a DNS name node-ID.CLUSTER";
 const FROM_A_PAGE: &str = "only nodes use this path, and this request comes from a web page";
 
-pub(super) async fn handle<C, S, B>(
+/// Decides who answers a request, and returns the future of its answer.
+pub(super) fn handle(
     mut request: Request<Incoming>,
-    node: Arc<SharedServer<C>>,
-    mut app: S,
-    origin: Arc<Origin>,
-) -> Answered
-where
-    C: RaftTypeConfig,
-    S: Service<Request<Incoming>, Response = Response<B>>,
-    S::Error: Into<BoxError>,
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+    server: &Arc<SharedServer>,
+    app: &dyn Application,
+    origin: &Arc<Origin>,
+) -> BoxFuture<'static, Answered> {
     let (path, visitor) = (request.uri().path(), &origin.visitor);
-    if let Some(tls) = node.tls.as_ref().filter(|_| origin.shown.is_none()) {
+    if let Some(tls) = server.tls.as_ref().filter(|_| origin.shown.is_none()) {
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD) && tls.is_open_to_probe(path);
         if !is_probe {
             origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
             if visitor.lacks_certificate() {
-                node.refusals.log(&origin.remote.ip().to_string(), "it came without a certificate");
-                return Box::pin(refusal::refuse(request, &node, &origin, ONLY_TLS)).await;
+                server.refusals.log(&origin.remote.ip().to_string(), "it came without a certificate");
+                return refusal::refuse(request, server.clone(), origin.clone(), ONLY_TLS).boxed();
             }
         }
     }
@@ -58,30 +51,30 @@ where
             true => request.headers().contains_key(ORIGIN).then_some(FROM_A_PAGE),
         };
         if let Some(reason) = refusal {
-            node.refusals.log(&origin.remote.ip().to_string(), reason);
-            return Box::pin(refusal::refuse(request, &node, &origin, reason)).await;
+            server.refusals.log(&origin.remote.ip().to_string(), reason);
+            return refusal::refuse(request, server.clone(), origin.clone(), reason).boxed();
         }
-        // In a box, because every request of a client would otherwise allocate and copy this large future too.
-        return Ok(Box::pin(peer_requests::serve_peer(request, node, origin))
-            .await
-            .map_err(HandlerError::of)?
-            .map(Either::Left));
+        let answer = peer_requests::serve_peer(request, server.clone(), origin.clone());
+        return answer.map(|answer| Ok(answer.map_err(HandlerError::of)?.map(Either::Left))).boxed();
     }
     // A connection without a role gets no place: it ends after this request, or earlier if another one needs room.
-    let role = visitor.role_with_token(node.raft.guard().tokens.get(), request.headers());
+    let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
     let stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {
         origin.place.is_for_peer();
     } else if stays && !origin.place.is_for_client() {
-        let response = refusal::full(origin.place.max()).map_err(HandlerError::of)?;
-        return Ok(Box::pin(refusal::turn_away(request, &node, &origin, response)).await);
+        return refusal::no_place(request, server.clone(), origin.clone()).boxed();
     }
     let version = request.version();
     request.extensions_mut().insert(visitor.clone());
-    poll_fn(|cx| app.poll_ready(cx)).await.map_err(HandlerError::of)?;
-    let mut response = app.call(request).await.map_err(HandlerError::of)?;
-    if !stays {
-        origin.end_after(version, &mut response);
+    let answer = app.call(request);
+    if stays {
+        return answer;
     }
-    Ok(response.map(|body| Either::Right(body.map_err(HandlerError::of).boxed_unsync())))
+    let origin = origin.clone();
+    Box::pin(async move {
+        let mut response = answer.await?;
+        origin.end_after(version, &mut response);
+        Ok(response)
+    })
 }

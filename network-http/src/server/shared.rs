@@ -1,13 +1,13 @@
-//! What all connections of a server share: its parts, the phase of its stop, and the refusals that were logged.
+//! What all connections of a server share: its parts, and the phase of its stop.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft_adapters::{FormationServer, IdentityStore, JoinServer, RaftTypeConfig};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::cores::RaftSlot;
+use super::guard::Guard;
+use super::intake::Intake;
+use super::refusal_log::RefusalLog;
+use super::service::PeerService;
 use crate::options::ServerLimits;
 use crate::tls::Tls;
 
@@ -27,36 +27,12 @@ pub(super) async fn reached(mut phase: watch::Receiver<Phase>, at_least: Phase) 
 }
 
 /// The values that all connections share.
-pub(super) struct SharedServer<C: RaftTypeConfig> {
-    pub(super) identity: Arc<dyn IdentityStore<C>>,
-    pub(super) raft: RaftSlot<C>,
-    pub(super) formation: Arc<dyn FormationServer<C>>,
-    pub(super) join: Arc<dyn JoinServer<C>>,
+pub(super) struct SharedServer {
+    pub(super) peers: Box<dyn PeerService>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) intake: Arc<Intake>,
     pub(super) limits: ServerLimits,
     pub(super) tls: Option<Tls>,
     pub(super) phase: watch::Receiver<Phase>,
-    pub(super) refusals: Arc<Refusals>,
-}
-
-/// The last reason for refusing each peer. With it, a peer that asks again and again does not fill the log.
-#[derive(Default)]
-pub(super) struct Refusals(Mutex<BTreeMap<String, String>>);
-
-/// For how many peers the reason is remembered.
-const REMEMBERED_REFUSALS: usize = 256;
-
-impl Refusals {
-    /// Logs that `asker` was refused: as a warning if the reason is new, and for debugging if it is the same as before.
-    pub(super) fn log(&self, asker: &str, reason: &str) {
-        let mut refused = self.0.lock();
-        if refused.get(asker).is_some_and(|before| before == reason) {
-            tracing::debug!(asker, reason, "refused a peer again");
-            return;
-        }
-        if refused.len() >= REMEMBERED_REFUSALS {
-            refused.clear();
-        }
-        refused.insert(asker.to_owned(), reason.to_owned());
-        tracing::warn!(asker, reason, "refused a peer");
-    }
+    pub(super) refusals: Arc<RefusalLog>,
 }

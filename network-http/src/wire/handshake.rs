@@ -1,5 +1,6 @@
 //! Which nodes may exchange messages: how the server judges a hello, and how the client judges the answer. Without I/O.
 
+use bytes::Bytes;
 use openraft_adapters::Identity;
 use openraft_engine::{ClusterVersion, NodeId, Replica};
 
@@ -14,6 +15,14 @@ pub(crate) struct Refusal {
     pub(crate) reason: String,
     /// Whether the reason does not go away by itself, so that it is useless to ask again soon.
     pub(crate) lasting: bool,
+}
+
+impl Refusal {
+    /// The answer to a hello that says so. It contains no node id, so the type of these does not matter.
+    pub(crate) fn to_frame(&self) -> Bytes {
+        let reply = HelloReply::<u64>::Refused { reason: self.reason.clone(), lasting: self.lasting };
+        wire::to_versioned_frame(Kind::HelloReply, WIRE_VERSION, &reply)
+    }
 }
 
 /// Whether a message may name `stated` as its sender if `peer` shook hands on its connection. In the first group, a node
@@ -148,7 +157,6 @@ pub(crate) fn judge_reply<NID: NodeId>(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use openraft_engine::{ClusterId, StoreId};
     use serde::Serialize;
 

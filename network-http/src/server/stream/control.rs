@@ -4,31 +4,18 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use openraft_adapters::{RaftTypeConfig, ServerError};
-use openraft_engine::{
-    HeartbeatReply, HeartbeatRequest, NodeId, ReadIndexReply, ReadIndexRequest, TimeoutNowReply,
-    TimeoutNowRequest, VoteReply, VoteRequest,
-};
+use openraft_adapters::ServerError;
 
-use super::{PeerStream, StreamEnd};
-use crate::wire;
-use crate::wire::frame::{Frame, Kind};
-
-/// An answer of any kind.
-enum ControlReply<NID: NodeId> {
-    Vote(VoteReply<NID>),
-    Heartbeat(HeartbeatReply<NID>),
-    TimeoutNow(TimeoutNowReply<NID>),
-    ReadIndex(ReadIndexReply<NID>),
-}
-
-type Answering<NID> = BoxFuture<'static, Result<ControlReply<NID>, ServerError>>;
+use super::PeerStream;
+use crate::server::service::StreamEnd;
+use crate::wire::frame::Frame;
+#[cfg(feature = "next-release")]
+use crate::wire::frame::Kind;
 
 /// Serves the stream until it ends. At most `limit` requests of one group wait for their answer at the same time. More are
 /// answered "overloaded", so that the other groups are still served.
-pub(super) async fn run<C: RaftTypeConfig>(mut stream: PeerStream<C>, limit: usize) -> StreamEnd {
+pub(super) async fn run(mut stream: PeerStream, limit: usize) -> StreamEnd {
     let mut under_way = FuturesUnordered::new();
     // How many requests of each group are under way.
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
@@ -42,19 +29,7 @@ pub(super) async fn run<C: RaftTypeConfig>(mut stream: PeerStream<C>, limit: usi
                         counts.remove(&group);
                     }
                 }
-                match answer {
-                    Ok(ControlReply::Vote(reply)) => stream.answer(group, Kind::VoteReply, id, &reply).await,
-                    Ok(ControlReply::Heartbeat(reply)) => {
-                        stream.answer(group, Kind::HeartbeatReply, id, &reply).await
-                    }
-                    Ok(ControlReply::TimeoutNow(reply)) => {
-                        stream.answer(group, Kind::TimeoutNowReply, id, &reply).await
-                    }
-                    Ok(ControlReply::ReadIndex(reply)) => {
-                        stream.answer(group, Kind::ReadIndexReply, id, &reply).await
-                    }
-                    Err(error) => stream.answer_error(group, id, error).await,
-                }
+                stream.answer(group, id, answer).await
             },
             frame = stream.next() => match frame {
                 #[cfg(feature = "next-release")]
@@ -62,7 +37,7 @@ pub(super) async fn run<C: RaftTypeConfig>(mut stream: PeerStream<C>, limit: usi
                 Ok(Frame { group, request_id: id, .. }) if counts.get(&group).is_some_and(|n| *n >= limit) => {
                     stream.answer_error(group, id, ServerError::Overloaded).await
                 }
-                Ok(frame) => begin(&stream, &frame).map(|answering| {
+                Ok(frame) => stream.service.control(&frame).map(|answering| {
                     let (group, id) = (frame.group, frame.request_id);
                     *counts.entry(group).or_default() += 1;
                     under_way.push(answering.map(move |answer| (group, id, answer)));
@@ -74,39 +49,4 @@ pub(super) async fn run<C: RaftTypeConfig>(mut stream: PeerStream<C>, limit: usi
             return end;
         }
     }
-}
-
-/// Passes a request to the core of its group.
-fn begin<C: RaftTypeConfig>(
-    stream: &PeerStream<C>,
-    frame: &Frame,
-) -> Result<Answering<C::NodeId>, StreamEnd> {
-    let group = frame.group;
-    let core = match stream.core(group) {
-        Ok(core) => core,
-        Err(error) => return Ok(async { Err(error) }.boxed()),
-    };
-    Ok(match frame.kind {
-        Kind::Vote => {
-            let request: VoteRequest<C::NodeId> = wire::from_frame(frame)?;
-            stream.check_sender(group, request.from)?;
-            core.vote(request).map(|answer| answer.map(ControlReply::Vote)).boxed()
-        }
-        Kind::Heartbeat => {
-            let request: HeartbeatRequest<C::NodeId> = wire::from_frame(frame)?;
-            stream.check_sender(group, request.from)?;
-            core.heartbeat(request).map(|answer| answer.map(ControlReply::Heartbeat)).boxed()
-        }
-        Kind::TimeoutNow => {
-            let request: TimeoutNowRequest<C::NodeId> = wire::from_frame(frame)?;
-            stream.check_sender(group, request.from)?;
-            core.timeout_now(request).map(|answer| answer.map(ControlReply::TimeoutNow)).boxed()
-        }
-        Kind::ReadIndex => {
-            let request: ReadIndexRequest<C::NodeId> = wire::from_frame(frame)?;
-            stream.check_sender(group, request.from)?;
-            core.read_index(request).map(|answer| answer.map(ControlReply::ReadIndex)).boxed()
-        }
-        other => return Err(StreamEnd::Bad(format!("a {other:?} on the control stream"))),
-    })
 }

@@ -2,25 +2,35 @@
 //! not wait for each other.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 /// The pending answers of all groups on one stream.
-pub(super) struct InOrder<T> {
-    under_way: FuturesUnordered<BoxFuture<'static, NumberedAnswer<T>>>,
+pub(super) struct InOrder<F, T> {
+    under_way: FuturesUnordered<Numbered<F>>,
     /// The groups with messages that are not answered.
     groups: BTreeMap<u64, Group<T>>,
     /// Answers that can be returned.
     ready: VecDeque<(u64, T)>,
 }
 
-struct NumberedAnswer<T> {
+/// A pending answer. It completes with its group and its number too.
+struct Numbered<F> {
     group: u64,
     /// The number of the message within its group.
     number: u64,
-    answer: T,
+    answer: F,
+}
+
+impl<F: Future + Unpin> Future for Numbered<F> {
+    type Output = (u64, u64, F::Output);
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.answer.poll_unpin(context).map(|answer| (self.group, self.number, answer))
+    }
 }
 
 struct Group<T> {
@@ -32,18 +42,18 @@ struct Group<T> {
     early: BTreeMap<u64, T>,
 }
 
-impl<T: Send + 'static> InOrder<T> {
+impl<F: Future<Output = T> + Unpin, T> InOrder<F, T> {
     pub(super) fn new() -> Self {
         Self { under_way: FuturesUnordered::new(), groups: BTreeMap::new(), ready: VecDeque::new() }
     }
 
     /// Adds the answer to the next message of `group`. Returns how many messages of this group are not answered.
-    pub(super) fn push(&mut self, group: u64, answer: impl Future<Output = T> + Send + 'static) -> usize {
+    pub(super) fn push(&mut self, group: u64, answer: F) -> usize {
         let entry = self.groups.entry(group).or_insert(Group { next: 0, oldest: 0, early: BTreeMap::new() });
         let number = entry.next;
         entry.next += 1;
         let unanswered = entry.next - entry.oldest;
-        self.under_way.push(answer.map(move |answer| NumberedAnswer { group, number, answer }).boxed());
+        self.under_way.push(Numbered { group, number, answer });
         unanswered as usize
     }
 
@@ -59,7 +69,7 @@ impl<T: Send + 'static> InOrder<T> {
             if let Some(ready) = self.ready.pop_front() {
                 return Some(ready);
             }
-            let NumberedAnswer { group: name, number, answer } = self.under_way.next().await?;
+            let (name, number, answer) = self.under_way.next().await?;
             let group = self.groups.get_mut(&name).expect("a group stays until all its answers have come");
             if number != group.oldest {
                 group.early.insert(number, answer);
@@ -81,17 +91,18 @@ impl<T: Send + 'static> InOrder<T> {
 #[cfg(test)]
 mod tests {
     use futures::channel::oneshot;
+    use futures::future::BoxFuture;
 
     use super::*;
 
     /// Pushes a message, whose answer is what is sent to the channel.
-    fn push(answers: &mut InOrder<u32>, group: u64) -> oneshot::Sender<u32> {
+    fn push(answers: &mut InOrder<BoxFuture<'static, u32>, u32>, group: u64) -> oneshot::Sender<u32> {
         let (sender, receiver) = oneshot::channel();
-        answers.push(group, receiver.map(Result::unwrap));
+        answers.push(group, receiver.map(Result::unwrap).boxed());
         sender
     }
 
-    fn ready(answers: &mut InOrder<u32>) -> Vec<(u64, u32)> {
+    fn ready(answers: &mut InOrder<BoxFuture<'static, u32>, u32>) -> Vec<(u64, u32)> {
         std::iter::from_fn(|| answers.next().now_or_never().flatten()).collect()
     }
 

@@ -5,21 +5,22 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft_adapters::{RaftTypeConfig, ServerError, SnapshotHeaderOf, StorageError, transfer_time};
+use openraft_adapters::{ServerError, StorageError, transfer_time};
 use openraft_engine::HumanTime;
 use tokio::time::timeout;
 
-use super::{PeerStream, StreamEnd};
+use super::PeerStream;
 use crate::server::intake::{Intake, ReceivedPart, Transfer};
+use crate::server::service::StreamEnd;
 use crate::wire::frame::{Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
 /// Serves the stream until it ends. Each frame must arrive `within` this time after the one before was handled.
 /// `resumes` says whether the sender can continue a transfer that broke.
-pub(super) async fn run<C: RaftTypeConfig>(
-    mut stream: PeerStream<C>,
-    intake: &Intake<C>,
+pub(super) async fn run(
+    mut stream: PeerStream,
+    intake: &Intake,
     resumes: bool,
     within: Duration,
 ) -> StreamEnd {
@@ -29,15 +30,15 @@ pub(super) async fn run<C: RaftTypeConfig>(
     }
 }
 
-async fn next<C: RaftTypeConfig>(stream: &mut PeerStream<C>, within: Duration) -> Result<Frame, StreamEnd> {
+async fn next(stream: &mut PeerStream, within: Duration) -> Result<Frame, StreamEnd> {
     timeout(within, stream.next()).await.unwrap_or_else(|_| {
         Err(StreamEnd::Bad(format!("the snapshot made no progress for {}", HumanTime(within))))
     })
 }
 
-async fn receive<C: RaftTypeConfig>(
-    stream: &mut PeerStream<C>,
-    intake: &Intake<C>,
+async fn receive(
+    stream: &mut PeerStream,
+    intake: &Intake,
     resumes: bool,
     within: Duration,
 ) -> Result<(), StreamEnd> {
@@ -45,33 +46,31 @@ async fn receive<C: RaftTypeConfig>(
         return stream.answer_error(FIRST_GROUP, 0, ServerError::Overloaded).await;
     };
     if resumes {
-        stream.answer(FIRST_GROUP, Kind::SnapshotReady, 0, &SnapshotReady::default()).await?;
+        say_ready(stream, FIRST_GROUP, SnapshotReady::default()).await?;
     }
     let frame = next(stream, within).await?;
     if frame.kind != Kind::SnapshotBegin {
         return Err(StreamEnd::Bad(format!("a snapshot begins with a {:?}", frame.kind)));
     }
-    let (header, length): (SnapshotHeaderOf<C>, u64) = wire::from_frame(&frame)?;
-    let group = frame.group;
-    stream.check_sender(group, header.from)?;
+    let (group, offer) = (frame.group, stream.service.snapshot(&frame)?);
     let begun = async {
-        let core = stream.core(group)?;
-        let mut outvoted = core.outvoted(header.vote);
+        let offer = offer?;
+        let mut outvoted = offer.core.outvoted();
         if (&mut outvoted).now_or_never().is_some() {
             return Err(later_leader());
         }
-        let transfer = intake.begin(group, header.vote).await?;
-        let arrived = intake.arrived(&transfer, &*core, &header, length).await?;
-        Ok((core, outvoted, transfer, arrived))
+        let transfer = intake.begin(group, &offer.header).await?;
+        let arrived = intake.arrived(&transfer, &offer).await?;
+        Ok((offer, outvoted, transfer, arrived))
     };
-    let (core, outvoted, mut transfer, mut arrived) = match begun.await {
+    let (offer, outvoted, mut transfer, mut arrived) = match begun.await {
         Ok(begun) => begun,
         Err(error) => return stream.answer_error(group, 0, error).await,
     };
     let content = async {
         if resumes {
             let ready = arrived.content.ready();
-            stream.answer(group, Kind::SnapshotReady, 0, &ready).await.map_err(ContentError::Broken)?;
+            say_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
         }
         receive_content(stream, &mut transfer, &mut arrived, outvoted, within).await
     };
@@ -91,17 +90,20 @@ async fn receive<C: RaftTypeConfig>(
             return Err(StreamEnd::Bad(reason));
         }
         Err(ContentError::Sink(error)) => {
-            tracing::warn!(peer = %stream.peer, %error, "a snapshot cannot be stored");
+            tracing::warn!(peer = %stream.service.peer(), %error, "a snapshot cannot be stored");
             arrived.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
     }
     arrived.progress.done();
     transfer.installs();
-    match core.finish_snapshot(header, arrived.sink).await {
-        Ok(reply) => stream.answer(group, Kind::SnapshotReply, length, &reply).await,
-        Err(error) => stream.answer_error(group, length, error).await,
-    }
+    let installed = offer.core.finish(arrived.sink).await;
+    stream.answer(group, offer.length, installed).await
+}
+
+/// Tells the sender how much of the snapshot is here.
+async fn say_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Result<(), StreamEnd> {
+    stream.answer(group, 0, Ok((Kind::SnapshotReady, wire::to_payload(&ready)))).await
 }
 
 fn later_leader() -> ServerError {
@@ -120,10 +122,10 @@ enum ContentError {
 }
 
 /// Writes what is missing of the content to the sink, and checks everything with the checksum that follows.
-async fn receive_content<C: RaftTypeConfig>(
-    stream: &mut PeerStream<C>,
-    transfer: &mut Transfer<C>,
-    arrived: &mut ReceivedPart<C>,
+async fn receive_content(
+    stream: &mut PeerStream,
+    transfer: &mut Transfer,
+    arrived: &mut ReceivedPart,
     mut outvoted: BoxFuture<'static, ()>,
     within: Duration,
 ) -> Result<(), ContentError> {

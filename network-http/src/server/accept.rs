@@ -1,0 +1,92 @@
+//! How a server accepts connections, and how it stops.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::application::Application;
+use super::connection;
+use super::guard::Guard;
+use super::intake::Intake;
+use super::listeners::Listeners;
+use super::places::Places;
+use super::service::PeerService;
+use super::shared::{Phase, SharedServer};
+use crate::options::ServerLimits;
+use crate::task;
+use crate::tls::Tls;
+
+/// A server that has not started yet.
+pub(super) struct Server {
+    pub(super) listeners: Listeners,
+    pub(super) peers: Box<dyn PeerService>,
+    pub(super) app: Box<dyn Application>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) intake: Arc<Intake>,
+    pub(super) limits: ServerLimits,
+    pub(super) tls: Option<Tls>,
+}
+
+impl Server {
+    /// Serves until `shutdown` completes. The future is in a box, because an `async fn` is compiled where it is polled.
+    pub(super) fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
+        accept_until(self, shutdown).boxed()
+    }
+}
+
+async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
+    let Server { listeners, peers, app, guard, intake, limits, tls } = parts;
+    let (phase, phase_seen) = watch::channel(Phase::Serving);
+    let places = Places::new(limits.max_connections);
+    let drain_timeout = limits.drain_timeout;
+    let _keeps_loaded = tls.clone().map(|tls| task::spawn_owned(tls.keep_loaded()));
+    let _keeps_tokens = guard.tokens.get().map(|tokens| task::spawn_owned(tokens.clone().keep_loaded()));
+    let server = Arc::new(SharedServer {
+        peers,
+        guard,
+        intake,
+        limits,
+        tls,
+        phase: phase_seen,
+        refusals: Arc::default(),
+    });
+    // Every connection that serves clients has a clone of `busy`. When all clones are dropped, no client is left.
+    let (busy, mut idle) = mpsc::channel::<()>(1);
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, serves) = tokio::select! {
+            biased;
+            () = &mut shutdown => break,
+            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            accepted = listeners.accept() => match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // Usually there are no file descriptors left. Wait until some connections have ended.
+                    tracing::warn!(%error, "no connection can be accepted");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            },
+        };
+        let (server, app, busy) = (server.clone(), app.duplicate(), busy.clone());
+        if let Some(connection) =
+            places.occupy(serves, move |place| connection::run(stream, serves, server, app, busy, place))
+        {
+            connections.spawn(connection.boxed());
+        }
+    }
+    drop(listeners);
+    drop(busy);
+    let _ = phase.send(Phase::Draining);
+    if timeout(drain_timeout, idle.recv()).await.is_err() {
+        tracing::warn!(?drain_timeout, "some requests of clients had not finished when the server stopped");
+    }
+    let _ = phase.send(Phase::Cut);
+    while connections.join_next().await.is_some() {}
+    server.intake.clear().await;
+}

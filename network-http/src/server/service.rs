@@ -1,0 +1,113 @@
+//! What the server asks of the node behind it, in bytes. `typed` implements this for an application's types, so that the rest of the
+//! server is compiled once and not in every application.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use openraft_adapters::ServerError;
+use openraft_engine::ClusterVersion;
+
+use super::answer::Answering;
+use super::origin::Origin;
+use super::refusal_log::RefusalLog;
+use super::snapshot_offer::SnapshotOffer;
+use crate::body::ReadFrameError;
+use crate::wire::PayloadError;
+use crate::wire::addressing::NodeName;
+use crate::wire::frame::Frame;
+use crate::wire::handshake::Refusal;
+
+/// Serves the requests of peers. The plain ones come as their body, and fail with the reason why it does not decode. `known` is the
+/// newest version of a cluster that the sender understands.
+#[async_trait]
+pub(super) trait PeerService: Send + Sync {
+    fn cluster_name(&self) -> String;
+
+    /// This node's replica, encoded.
+    fn own_replica(&self) -> Vec<u8>;
+
+    /// Whether a core has started.
+    fn is_running(&self) -> bool;
+
+    /// Judges the first frame of a stream. Returns the frame that accepts the peer, and what serves its messages.
+    ///
+    /// # Errors
+    /// The refusal to send.
+    fn greet(
+        &self,
+        hello: &Frame,
+        known: ClusterVersion,
+        origin: &Origin,
+        refusals: &Arc<RefusalLog>,
+    ) -> Result<(Bytes, Box<dyn StreamService>), Refusal>;
+
+    async fn form(&self, body: &[u8], origin: &Origin) -> Result<Vec<u8>, String>;
+
+    /// `token` is the guard's verdict on the request.
+    async fn join(
+        &self,
+        body: &[u8],
+        known: ClusterVersion,
+        origin: &Origin,
+        token: Result<(), String>,
+    ) -> Result<Vec<u8>, String>;
+
+    /// `meant` is the node that the request's headers name.
+    async fn about_group(
+        &self,
+        body: &[u8],
+        known: ClusterVersion,
+        origin: &Origin,
+        meant: Option<NodeName>,
+    ) -> Result<GroupAnswer, String>;
+
+    async fn repair(&self, body: &[u8], known: ClusterVersion, origin: &Origin) -> Result<Bytes, String>;
+}
+
+/// The answer to a question about a group.
+pub(super) enum GroupAnswer {
+    /// The encoded reply, and this node if the question was meant for it.
+    Reply(Vec<u8>, Option<NodeName>),
+    /// The question is meant for another node, for this reason.
+    Misdirected(String),
+}
+
+/// Passes the messages of one peer to the cores of their groups. An error ends the stream.
+pub(super) trait StreamService: Send + Sync {
+    /// The peer, for the log.
+    fn peer(&self) -> String;
+
+    fn control(&self, frame: &Frame) -> Result<Answering, StreamEnd>;
+
+    fn append(&self, frame: &Frame) -> Result<Answering, StreamEnd>;
+
+    /// Takes the description of a snapshot. The inner error is the answer if this node has no replica of the group.
+    fn snapshot(&self, frame: &Frame) -> Result<Result<SnapshotOffer, ServerError>, StreamEnd>;
+}
+
+/// Why a stream ends.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StreamEnd {
+    /// The other side closed it, or the connection broke.
+    #[error("the stream was closed")]
+    Closed,
+    /// The peer sent something that it must not send. This is logged as a warning.
+    #[error("{0}")]
+    Bad(String),
+}
+
+impl From<ReadFrameError> for StreamEnd {
+    fn from(error: ReadFrameError) -> Self {
+        match error {
+            ReadFrameError::Broken(_) => Self::Closed,
+            ReadFrameError::Bad(error) => Self::Bad(error.to_string()),
+        }
+    }
+}
+
+impl From<PayloadError> for StreamEnd {
+    fn from(error: PayloadError) -> Self {
+        Self::Bad(error.to_string())
+    }
+}
