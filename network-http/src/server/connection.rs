@@ -111,9 +111,11 @@ async fn serve(
     origin: Arc<Origin>,
 ) {
     let (remote, used) = (origin.remote, &AtomicBool::new(false));
-    let builder = builder(&limits, requests);
+    let builder = builder(&limits, requests.clone());
     let service = service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
+        // hyper calls the service first, and then starts the request.
+        requests.note_path(request.uri().path());
         handler(request)
     });
     let connection = builder.serve_connection(TokioIo::new(stream), service);

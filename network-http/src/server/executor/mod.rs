@@ -4,15 +4,15 @@
 //! would delay all others there. So each request gets a task of its own, until the handlers of this connection have shown that they
 //! are short, and again after they have taken long.
 //!
-//! The stream of a peer is the first request of its connection, and so has its own task. It needs one: it lets the tasks of other
-//! groups run before it sends, so that their messages go together.
+//! The stream of a peer always gets a task of its own: before it sends, it lets the tasks of other groups run, so that their
+//! messages go together.
 
 pub(super) mod one_task;
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
@@ -20,6 +20,7 @@ use hyper::rt::Executor;
 use openraft_adapters::Tuning;
 
 use crate::task;
+use crate::wire::StreamKind;
 use one_task::OneTask;
 
 /// How long a short request occupies a thread at most, on average. The time in which it waits does not count.
@@ -35,6 +36,8 @@ const MAX_EXCESS_US: u32 = TOLERATED_US + 100 * SHORT_US;
 pub(super) struct Requests {
     task: OneTask,
     excess: Arc<Excess>,
+    /// Whether a peer has opened a stream on the connection.
+    has_stream: Arc<AtomicBool>,
 }
 
 /// How many microseconds longer than short ones the recent requests have taken.
@@ -55,7 +58,14 @@ impl Excess {
 impl Requests {
     /// For the connection that runs in `task`.
     pub(super) fn new(task: OneTask) -> Self {
-        Self { task, excess: Arc::new(Excess(MAX_EXCESS_US.into())) }
+        Self { task, excess: Arc::new(Excess(MAX_EXCESS_US.into())), has_stream: Arc::default() }
+    }
+
+    /// Notes the path of a request that is about to start. From a peer's stream on, each request gets a task of its own.
+    pub(super) fn note_path(&self, path: &str) {
+        if StreamKind::from_path(path).is_some() {
+            self.has_stream.store(true, Relaxed);
+        }
     }
 
     fn start(&self, mut request: BoxFuture<'static, ()>) {
@@ -66,7 +76,10 @@ impl Requests {
             excess.add(began.elapsed());
             polled
         });
-        if self.excess.begin_request() && Tuning::RequestsInConnectionTask.is_on() {
+        if self.excess.begin_request()
+            && !self.has_stream.load(Relaxed)
+            && Tuning::RequestsInConnectionTask.is_on()
+        {
             self.task.add(timed.boxed());
         } else {
             task::spawn(timed);
@@ -116,6 +129,17 @@ mod tests {
             tell.send(tokio::task::id()).unwrap();
         });
         told.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn the_stream_of_a_peer_gets_a_task_even_after_many_short_requests() {
+        let (futures, connection) = OneTask::new();
+        let (requests, connection) = (Requests::new(futures), tokio::spawn(connection).id());
+        for (path, shares_the_task) in [("/status", true), (StreamKind::Append.path(), false)] {
+            requests.excess.0.store(0, Relaxed);
+            requests.note_path(path);
+            assert_eq!(task_of_request(&requests, Duration::ZERO).await == connection, shares_the_task);
+        }
     }
 
     #[tokio::test]
