@@ -46,7 +46,7 @@ pub(super) async fn refuse(
             return Ok(Response::new(Either::Left(FrameBody::fixed(frame))));
         }
         path if path.starts_with("/raft/") => reason.to_owned(),
-        _ => format!("{{\"code\":\"not_ready\",\"message\":\"{reason}\"}}"),
+        _ => not_ready(reason),
     };
     let mut response = Response::builder().status(StatusCode::FORBIDDEN).header(VERSION_HEADER, WIRE_VERSION);
     if origin.visitor.lacks_certificate() {
@@ -57,8 +57,7 @@ pub(super) async fn refuse(
     Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
-/// The answer to a client for which there is no connection left. It has the form of all errors of `openraft-node`, so that
-/// its clients know that nothing was done.
+/// Answers a client for which there is no connection left.
 pub(super) async fn no_place(
     request: Request<Incoming>,
     server: Arc<SharedServer>,
@@ -67,9 +66,23 @@ pub(super) async fn no_place(
     let max = origin.place.max();
     let message =
         format!("this node has {max} connections, which is its limit: ask another node, or this one later");
-    let body = format!("{{\"code\":\"not_ready\",\"message\":\"{message}\"}}");
+    let body = not_ready(&message);
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header(RETRY_AFTER, "1");
     let response =
         response.header(CONTENT_TYPE, "application/json").body(FrameBody::fixed(Bytes::from(body)));
     Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
+}
+
+/// The body for a client that is not served: nothing was done, and another node may take the request. The clients of
+/// `openraft-node` read it as an error of a node.
+fn not_ready(message: &str) -> String {
+    serde_json::json!({ "code": "not_ready", "message": message }).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_refusal_is_json_whatever_its_reason_contains() {
+        assert_eq!(super::not_ready("a \"name\""), r#"{"code":"not_ready","message":"a \"name\""}"#);
+    }
 }

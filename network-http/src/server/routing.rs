@@ -17,7 +17,7 @@ use super::{peer_requests, refusal};
 use crate::role::Role;
 use crate::wire::KNOWN_VERSION_HEADER;
 
-/// The error of a node that requires TLS, for connections without a certificate. It needs no escaping in JSON.
+/// The error of a node that requires TLS, for connections without a certificate.
 const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate that its CA has signed";
 /// Why a request on a path for peers is refused.
 const NOT_FOR_PEERS: &str =
