@@ -1,9 +1,9 @@
 //! The identity of a directory: its node and its cluster, and the stores that it has recorded for other nodes.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 
+use litemap::LiteMap;
 use openraft_adapters::engine::{ClusterId, Replica};
 use openraft_adapters::{Identity, RaftTypeConfig, ReplicaOf, StorageError};
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ pub(crate) struct IdentityState<C: RaftTypeConfig> {
     /// The identity without the cluster id.
     base: Identity<C::NodeId>,
     cluster_id: Mutex<Option<Recorded<ClusterId>>>,
-    peers: Mutex<BTreeMap<C::NodeId, Recorded<ReplicaOf<C>>>>,
+    peers: Mutex<LiteMap<C::NodeId, Recorded<ReplicaOf<C>>>>,
 }
 
 impl<C: RaftTypeConfig> IdentityState<C> {
@@ -38,7 +38,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
 
     /// An identity for which neither a cluster nor a peer is recorded.
     pub(crate) fn unrecorded(base: Identity<C::NodeId>) -> Self {
-        Self { base, cluster_id: Mutex::new(None), peers: Mutex::new(BTreeMap::new()) }
+        Self { base, cluster_id: Mutex::new(None), peers: Mutex::new(LiteMap::new()) }
     }
 
     pub(crate) fn replica(&self) -> ReplicaOf<C> {
@@ -64,7 +64,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             );
             return Err(damaged(&reason));
         }
-        let mut peers = BTreeMap::new();
+        let mut peers = LiteMap::new();
         for item in db.scan_prefix(format::peer_prefix()) {
             let (key, value) = item.map_err(|e| damaged(&e))?;
             let peer: ReplicaOf<C> = format::unseal_value(&key, &value).map_err(|e| damaged(&e))?;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -80,8 +80,25 @@ fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     call()
 }
 
-/// Marks the logs as set back, and blocks until this is durable.
-pub(crate) fn mark_set_back<C: RaftTypeConfig>(logs: &LogStore<C>) -> Result<(), StorageError> {
+/// What the writer's thread needs of the logs. Behind this trait, the start of that thread is not compiled in every application.
+pub(crate) trait LogMarks: Send + Sync {
+    /// Marks the logs as set back, and blocks until this is durable.
+    fn mark_set_back(&self) -> Result<(), StorageError>;
+
+    fn has_evidence(&self) -> bool;
+}
+
+impl<C: RaftTypeConfig> LogMarks for LogStore<C> {
+    fn mark_set_back(&self) -> Result<(), StorageError> {
+        block_on(pin!(LogStore::mark_set_back(self)))
+    }
+
+    fn has_evidence(&self) -> bool {
+        LogStore::has_evidence(self)
+    }
+}
+
+fn block_on(write: Pin<&mut dyn Future<Output = Result<(), StorageError>>>) -> Result<(), StorageError> {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -90,9 +107,9 @@ pub(crate) fn mark_set_back<C: RaftTypeConfig>(logs: &LogStore<C>) -> Result<(),
     }
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     // The caller may be a task of tokio, whose budget would never be renewed here.
-    let mut marking = pin!(tokio::task::coop::unconstrained(logs.mark_set_back()));
+    let mut write = pin!(tokio::task::coop::unconstrained(write));
     loop {
-        match marking.as_mut().poll(&mut Context::from_waker(&waker)) {
+        match write.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(result) => return result,
             Poll::Pending => thread::park(),
         }

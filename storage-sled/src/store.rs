@@ -8,8 +8,8 @@ use openraft_adapters::engine::ClusterId;
 use openraft_adapters::{Identity, IdentityStore, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError};
 use openraft_log_store::LogMetrics;
 
-use crate::db::format;
 use crate::db::metrics::SledMetrics;
+use crate::db::notes;
 use crate::directory::disk;
 use crate::directory::files::files_len;
 use crate::handle::Handle;
@@ -72,14 +72,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Errors
     /// If it cannot be read or is damaged.
     pub fn get_app(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
-        let shared = &self.handle.shared;
-        let key = format::app(name);
-        let failed = |cause: String| shared.read_failed(format_args!("the note {name:?}"), cause);
-        let value = shared.db().get(&key).map_err(|e| failed(e.to_string()))?;
-        value
-            .map(|v| format::unseal(&key, &v).map(<[u8]>::to_vec))
-            .transpose()
-            .map_err(|e| failed(e.to_string()))
+        notes::read(&self.handle.shared, name)
     }
 
     /// Stores a note under `name`, and replaces an earlier one. It is durable when this returns.
@@ -90,16 +83,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// Dropping the future does not cancel the write.
     pub async fn put_app(&self, name: &str, value: &[u8]) -> Result<(), StorageError> {
-        let limit = self.handle.shared.limits.part_bytes;
-        if name.len() > 1024 || value.len() > limit {
-            return Err(StorageError::message(
-                format!("leaving the note {name:?}"),
-                format!("it has {} bytes; at most {limit} are possible", value.len()),
-            ));
-        }
-        let key = format::app(name);
-        let value = format::seal(&key, &[value]);
-        self.handle.shared.queue.write(vec![(key, Some(value))]).await
+        notes::submit(&self.handle.shared, name, value)?.wait().await
     }
 
     /// The directory.

@@ -17,6 +17,11 @@ pub(crate) fn of_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// What `dir` holds under the names that `which` accepts, in their order.
 pub(crate) fn list(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+    list_by(dir, &which)
+}
+
+/// Takes a trait object, so that reading and sorting are compiled once.
+fn list_by(dir: &Path, which: &dyn Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in disk::with_descriptor(|| fs::read_dir(dir))? {
         let entry = entry?;

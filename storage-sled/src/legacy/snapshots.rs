@@ -39,7 +39,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
     place: &Path,
     db: &sled::Db,
 ) -> Result<(), OpenError> {
-    let io = |error| OpenError::io(dir, "moving a snapshot from sled into a file", error);
+    let io = |error| move_failed(dir, error);
     // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
     snapshot_dir::remove(place).and_then(|()| disk.create_dir(&snapshot_dir::dir(place))).map_err(io)?;
     for item in db.scan_prefix(format::snapshot_current_prefix()) {
@@ -57,24 +57,40 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
         };
         tracing::info!(dir = %dir.display(), group, bytes = manifest.len, "a snapshot is copied from sled into a file");
         let mut file = FileWriter::create(disk.clone(), snapshot_dir::path(place, group, 1)).map_err(io)?;
-        let chunk_bytes = manifest.chunk_bytes;
-        for chunk in 0..manifest.len.div_ceil(chunk_bytes) {
-            let key = format::snapshot_chunk(group, number, chunk);
-            let value = db.get(&key).map_err(|error| OpenError::damaged(dir, error))?.unwrap_or_default();
-            let size = (manifest.len - chunk * chunk_bytes).min(chunk_bytes) as usize;
-            match format::unseal(&key, &value) {
-                Ok(content) if content.len() == size => file.write(content),
-                _ => {
-                    let mut content = value.get(format::SEAL_BYTES..).unwrap_or_default().to_vec();
-                    content.resize(size, 0);
-                    file.write_damaged(&content)
-                }
-            }
-            .map_err(io)?;
-        }
+        copy_content(db, dir, (group, number), manifest.len, manifest.chunk_bytes, &mut file)?;
         file.finish::<C>(manifest.meta).and_then(|file| file.install()).map_err(io)?;
     }
     Ok(())
+}
+
+/// Copies the `len` bytes of the snapshot `number` of `group` from their chunks into `file`.
+fn copy_content(
+    db: &sled::Db,
+    dir: &Path,
+    (group, number): (u64, u64),
+    len: u64,
+    chunk_bytes: u64,
+    file: &mut FileWriter,
+) -> Result<(), OpenError> {
+    for chunk in 0..len.div_ceil(chunk_bytes) {
+        let key = format::snapshot_chunk(group, number, chunk);
+        let value = db.get(&key).map_err(|error| OpenError::damaged(dir, error))?.unwrap_or_default();
+        let size = (len - chunk * chunk_bytes).min(chunk_bytes) as usize;
+        match format::unseal(&key, &value) {
+            Ok(content) if content.len() == size => file.write(content),
+            _ => {
+                let mut content = value.get(format::SEAL_BYTES..).unwrap_or_default().to_vec();
+                content.resize(size, 0);
+                file.write_damaged(&content)
+            }
+        }
+        .map_err(|error| move_failed(dir, error))?;
+    }
+    Ok(())
+}
+
+fn move_failed(dir: &Path, error: std::io::Error) -> OpenError {
+    OpenError::io(dir, "moving a snapshot from sled into a file", error)
 }
 
 /// The number and the manifest of the current snapshot, as `key` and `value` name it.

@@ -1,22 +1,25 @@
 //! Opens a directory as a store.
 //!
 //! - this file: the options, whose directory it must be, and its lock.
-//! - `steps`: what follows, also on a full disk and for readers.
+//! - `steps`: what follows, also on a full disk and for readers. `opener`: who opens. `writer_start`: the last step.
 //! - `losses`: what is compared to find lost writes.
 //! - `salvage`: what takes the place of a lost database.
 
 mod losses;
+mod opener;
 mod salvage;
 mod steps;
+mod writer_start;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use openraft_adapters::engine::{NodeId, Replica, StoreId};
+use openraft_adapters::engine::{Replica, StoreId};
 use openraft_adapters::{Identity, RaftTypeConfig};
 
 use crate::db::old_data;
 use crate::db::queue::{Submission, Work};
+use crate::db::shared::SharedStore;
 use crate::directory::disk::{Disk, System};
 use crate::directory::error::OpenError;
 use crate::directory::id::draw_id;
@@ -26,7 +29,7 @@ use crate::directory::{aside, files, names};
 use crate::segments;
 use crate::snapshot::dir as snapshot_dir;
 use crate::store::SledStore;
-pub(crate) use steps::Opener;
+pub(crate) use opener::Opener;
 use steps::Opening;
 
 const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
@@ -82,30 +85,28 @@ impl<C: RaftTypeConfig> SledStore<C> {
         dir: &Path,
         options: SledOptions<C::NodeId>,
     ) -> Result<Arc<Self>, OpenError> {
-        check(&options)?;
-        if !dir.exists() {
-            if !options.create_if_missing {
-                return Err(OpenError::Missing { dir: dir.to_owned() });
-            }
-            disk.create_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))?;
-        }
-        // Check the owner first, so that another node's directory is not even locked.
-        check_owner(dir, Marker::read(dir)?, &options)?;
-        let lock = Lock::to_write(dir)?;
-        aside::finish(&*disk, dir)?;
-        // Read again, now that nobody else can change it.
-        let found = check_owner(dir, Marker::read(dir)?, &options)?;
-        let cache_bytes = options.cache_capacity_bytes;
-        let (marker, new) = match found.filter(|marker| marker.stage != Stage::Creating) {
-            Some(marker) if marker.stage == Stage::Complete => (marker, None),
-            Some(_) => return Err(OpenError::Recovering { dir: dir.to_owned() }),
-            None => {
-                begin_creation(&*disk, dir, options).map(|(marker, identity)| (marker, Some(identity)))?
-            }
+        let SledOptions {
+            node_id,
+            cluster_name,
+            cache_capacity_bytes,
+            segment_size_bytes,
+            create_if_missing,
+        } = options;
+        let as_text = SledOptions {
+            node_id: node_id.to_string(),
+            cluster_name: cluster_name.clone(),
+            cache_capacity_bytes,
+            segment_size_bytes,
+            create_if_missing,
         };
-        let store = Opening { dir: dir.to_owned(), disk, lock, marker, opener: Opener::Node, cache_bytes }
-            .run(new)?;
-        store.remove_old_data()?;
+        let (opening, new) = lock_for_node(disk, dir, as_text)?;
+        let new = new.map(|store_id| Identity {
+            replica: Replica { node_id, store_id },
+            cluster_name,
+            cluster_id: None,
+        });
+        let store = opening.run::<C>(new)?;
+        remove_old_data(&store.handle.shared)?;
         Ok(store)
     }
 
@@ -121,7 +122,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// An [`OpenError`], as from [`open`](Self::open).
     pub fn open_existing(dir: &Path) -> Result<Arc<Self>, OpenError> {
         let store = Self::open_any(dir, Opener::Tool)?;
-        store.remove_old_data()?;
+        remove_old_data(&store.handle.shared)?;
         Ok(store)
     }
 
@@ -139,45 +140,77 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
     /// Opens the directory of any node. What an upgrade has left in sled stays there.
     pub(crate) fn open_any(dir: &Path, opener: Opener) -> Result<Arc<Self>, OpenError> {
-        let exists = || -> Result<Option<Marker>, OpenError> {
-            let marker = if dir.exists() { Marker::read(dir)? } else { None };
-            Ok(marker.filter(|marker| marker.stage != Stage::Creating))
-        };
-        let missing = || OpenError::Missing { dir: dir.to_owned() };
-        exists()?.ok_or_else(missing)?;
-        let lock = if opener == Opener::Reader {
-            Lock::to_read(dir)?
-        } else {
-            let lock = Lock::to_write(dir)?;
-            aside::finish(&System, dir)?;
-            lock
-        };
-        let marker = exists()?.ok_or_else(missing)?;
-        let (disk, cache_bytes) = (Arc::new(System), DEFAULT_CACHE_BYTES);
-        Opening { dir: dir.to_owned(), disk, lock, marker, opener, cache_bytes }.run(None)
+        lock_existing(dir, opener)?.run(None)
     }
+}
 
-    /// Lets the writer remove what an upgrade has left in sled.
-    fn remove_old_data(&self) -> Result<(), OpenError> {
-        let shared = &self.handle.shared;
-        let left = old_data::removable(&shared.db(), &shared.limits);
-        if !left.map_err(|e| OpenError::damaged(&shared.dir, e))?.is_empty() {
-            shared.queue.submit(Submission { work: Work::RemoveOldData, flushed: None });
+/// Locks the directory of a node. If it has no store yet, begins one and returns its id too.
+fn lock_for_node(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    options: SledOptions<String>,
+) -> Result<(Opening, Option<StoreId>), OpenError> {
+    check(&options)?;
+    if !dir.exists() {
+        if !options.create_if_missing {
+            return Err(OpenError::Missing { dir: dir.to_owned() });
         }
-        Ok(())
+        disk.create_dir(dir).map_err(|e| OpenError::io(dir, "creating it", e))?;
     }
+    // Check the owner first, so that another node's directory is not even locked.
+    check_owner(dir, Marker::read(dir)?, &options)?;
+    let lock = Lock::to_write(dir)?;
+    aside::finish(&*disk, dir)?;
+    // Read again, now that nobody else can change it.
+    let found = check_owner(dir, Marker::read(dir)?, &options)?;
+    let cache_bytes = options.cache_capacity_bytes;
+    let (marker, new) = match found.filter(|marker| marker.stage != Stage::Creating) {
+        Some(marker) if marker.stage == Stage::Complete => (marker, None),
+        Some(_) => return Err(OpenError::Recovering { dir: dir.to_owned() }),
+        None => begin_creation(&*disk, dir, options).map(|(marker, store_id)| (marker, Some(store_id)))?,
+    };
+    Ok((Opening { dir: dir.to_owned(), disk, lock, marker, opener: Opener::Node, cache_bytes }, new))
+}
+
+/// Locks the directory of any node, which must have a store.
+fn lock_existing(dir: &Path, opener: Opener) -> Result<Opening, OpenError> {
+    let exists = || -> Result<Option<Marker>, OpenError> {
+        let marker = if dir.exists() { Marker::read(dir)? } else { None };
+        Ok(marker.filter(|marker| marker.stage != Stage::Creating))
+    };
+    let missing = || OpenError::Missing { dir: dir.to_owned() };
+    exists()?.ok_or_else(missing)?;
+    let lock = if opener == Opener::Reader {
+        Lock::to_read(dir)?
+    } else {
+        let lock = Lock::to_write(dir)?;
+        aside::finish(&System, dir)?;
+        lock
+    };
+    let marker = exists()?.ok_or_else(missing)?;
+    let (disk, cache_bytes) = (Arc::new(System), DEFAULT_CACHE_BYTES);
+    Ok(Opening { dir: dir.to_owned(), disk, lock, marker, opener, cache_bytes })
+}
+
+/// Lets the writer remove what an upgrade has left in sled.
+fn remove_old_data(shared: &SharedStore) -> Result<(), OpenError> {
+    let left = old_data::removable(&shared.db(), &shared.limits);
+    if !left.map_err(|e| OpenError::damaged(&shared.dir, e))?.is_empty() {
+        shared.queue.submit(Submission { work: Work::RemoveOldData, flushed: None });
+    }
+    Ok(())
 }
 
 /// Writes the marker of a store that is being created, and removes what an interrupted creation has left. That holds no
 /// acknowledged data.
-fn begin_creation<NID: NodeId>(
+fn begin_creation(
     disk: &dyn Disk,
     dir: &Path,
-    options: SledOptions<NID>,
-) -> Result<(Marker, Identity<NID>), OpenError> {
+    options: SledOptions<String>,
+) -> Result<(Marker, StoreId), OpenError> {
     let (node, cluster) = owner_as_text(&options);
-    let replica = Replica { node_id: options.node_id, store_id: StoreId(draw_id(dir)?) };
-    let (store, segment_size) = (replica.store_id.to_string(), options.segment_size_bytes);
+    let store_id = StoreId(draw_id(dir)?);
+    let (store, segment_size) = (store_id.to_string(), options.segment_size_bytes);
     let marker =
         Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
     marker.write(disk, dir)?;
@@ -185,10 +218,10 @@ fn begin_creation<NID: NodeId>(
     segments::remove(dir)?;
     snapshot_dir::remove(dir).map_err(|e| OpenError::io(dir, "removing snapshots", e))?;
     files::create_data_files(disk, dir)?;
-    Ok((marker, Identity { replica, cluster_name: options.cluster_name, cluster_id: None }))
+    Ok((marker, store_id))
 }
 
-fn check<NID>(options: &SledOptions<NID>) -> Result<(), OpenError> {
+fn check(options: &SledOptions<String>) -> Result<(), OpenError> {
     let size = options.segment_size_bytes;
     if !size.is_power_of_two() || !(1 << 20..=1 << 24).contains(&size) {
         let reason =
@@ -202,14 +235,14 @@ fn check<NID>(options: &SledOptions<NID>) -> Result<(), OpenError> {
 }
 
 /// Node and cluster as the marker shows them.
-fn owner_as_text<NID: std::fmt::Display>(options: &SledOptions<NID>) -> (String, String) {
-    (options.node_id.to_string(), format!("{:?}", options.cluster_name))
+fn owner_as_text(options: &SledOptions<String>) -> (String, String) {
+    (options.node_id.clone(), format!("{:?}", options.cluster_name))
 }
 
-fn check_owner<NID: std::fmt::Display>(
+fn check_owner(
     dir: &Path,
     marker: Option<Marker>,
-    options: &SledOptions<NID>,
+    options: &SledOptions<String>,
 ) -> Result<Option<Marker>, OpenError> {
     let (node, cluster) = owner_as_text(options);
     let Some(marker) = marker else { return Ok(None) };

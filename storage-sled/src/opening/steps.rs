@@ -12,18 +12,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use openraft_adapters::{Identity, RaftTypeConfig, StorageError};
+use openraft_adapters::{Identity, RaftTypeConfig};
 use openraft_log_store::LogStore;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::losses;
+use super::opener::Opener;
 use super::salvage::Salvage;
+use super::writer_start::WriterStart;
 use crate::db::database::{self, Database, Sizes};
-use crate::db::evidence::{self, Latest};
+use crate::db::evidence;
 use crate::db::shared::{Frozen, Limits, SharedStore};
-use crate::db::tally::Tally;
-use crate::db::writer::{self, Writer};
 use crate::directory::disk::{self, Disk};
 use crate::directory::error::OpenError;
 use crate::directory::lock::Lock;
@@ -36,17 +36,6 @@ use crate::segments::{self, Access};
 use crate::snapshot::dir::FoundSnapshots;
 use crate::snapshot::{SnapshotRegistry, dir as snapshot_dir};
 use crate::store::SledStore;
-
-/// Who opens the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Opener {
-    Node,
-    Tool,
-    /// A tool that makes the directory ready for an earlier release. If it refuses, that release must still open a directory of
-    /// its own, so format 6 stays.
-    GoingBack,
-    Reader,
-}
 
 pub(crate) struct Opening {
     pub(crate) dir: PathBuf,
@@ -94,12 +83,29 @@ impl Opening {
         found.append(&mut snapshots.damage);
 
         let sizes = self.sizes();
-        let Self { dir, disk, lock, marker, opener, .. } = self;
-        tracing::info!(dir = %dir.display(), id = %marker.node, store_id = %marker.store, created, "store opened");
-        let shared = Arc::new(SharedStore {
+        let (id, store_id) = (&self.marker.node, &self.marker.store);
+        tracing::info!(dir = %dir.display(), %id, %store_id, created, "store opened");
+        let opener = self.opener;
+        let shared = self.into_shared(db, frozen, temporary);
+        let start =
+            WriterStart { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
+        let thread = start.spawn()?;
+        let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
+        let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
+        Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
+    }
+
+    fn into_shared(
+        self,
+        db: Database,
+        frozen: Option<Frozen>,
+        temporary: Option<TempDir>,
+    ) -> Arc<SharedStore> {
+        let Self { dir, disk, lock, marker, .. } = self;
+        Arc::new(SharedStore {
             dir,
             disk,
-            limits: Limits::of_segment(sizes.segment_bytes),
+            limits: Limits::of_segment(marker.segment_size),
             queue: Default::default(),
             counters: Default::default(),
             frozen,
@@ -107,13 +113,7 @@ impl Opening {
             database: Mutex::new(Arc::new(db)),
             _temporary: temporary,
             _lock: lock,
-        });
-        let start =
-            WriterStart { shared: shared.clone(), logs: logs.clone(), sizes, opener, is_set_back, evidence };
-        let thread = start.spawn()?;
-        let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
-        let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
-        Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
+        })
     }
 
     fn sizes(&self) -> Sizes {
@@ -289,72 +289,5 @@ impl Opening {
         }
         let load = if frozen.is_some() { snapshot_dir::survey } else { snapshot_dir::load };
         load(&self.disk, place).map_err(|e| OpenError::io(dir, "reading its snapshots", e))
-    }
-}
-
-/// What has to be written before the writer takes its first round.
-struct WriterStart<C: RaftTypeConfig> {
-    /// Closed before `shared`, which unlocks the directory.
-    logs: Arc<LogStore<C>>,
-    shared: Arc<SharedStore>,
-    sizes: Sizes,
-    opener: Opener,
-    /// Whether this opening has found a loss.
-    is_set_back: bool,
-    /// The evidence, if it exists and the database agrees with it.
-    evidence: Option<Latest>,
-}
-
-impl<C: RaftTypeConfig> WriterStart<C> {
-    /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when this returns.
-    fn spawn(self) -> Result<std::thread::JoinHandle<()>, OpenError> {
-        let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
-        let is_copy = shared.db().is_copy();
-        let run: Box<dyn FnOnce() + Send> = match shared.frozen {
-            Some(frozen) => Box::new(move || writer::refuse_frozen(&shared, frozen)),
-            None if is_copy => Box::new(move || match self.write_when_there_is_room() {
-                Ok(writer) => writer.run(),
-                Err(cause) => writer::refuse_after(&shared, &cause),
-            }),
-            None => {
-                let writer = self.write().map_err(|e| OpenError::io(&dir, "writing", io::Error::other(e)))?;
-                Box::new(move || writer.run())
-            }
-        };
-        let thread = std::thread::Builder::new().name("sled-writer".to_owned()).spawn(run);
-        thread.map_err(|e| OpenError::io(&dir, "starting a thread", e))
-    }
-
-    fn write_when_there_is_room(self) -> Result<Writer, StorageError> {
-        let shared = &self.shared;
-        shared.wait_for_room(disk::room_for_files, shared.limits.room_needed())?;
-        let action = format!("opening {}", shared.file());
-        let db = database::check_readable(&shared.dir)
-            .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
-            .map_err(|error| StorageError::new(action.clone(), &error))?;
-        if Tally::anew(&db) != Tally::anew(&shared.db()) {
-            return Err(StorageError::message(action, "it has changed since the node has started"));
-        }
-        *shared.database.lock() = Arc::new(db);
-        self.write()
-    }
-
-    /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs, snapshots and evidence
-    /// are durable before the marker makes them count.
-    fn write(self) -> Result<Writer, StorageError> {
-        if self.is_set_back {
-            segments::mark_set_back(&self.logs)?;
-        }
-        let writer = Writer::open(self.shared.clone(), self.evidence.filter(|_| !self.is_set_back))?;
-        let has_evidence = self.logs.has_evidence() && self.opener != Opener::GoingBack;
-        let format = if has_evidence { EVIDENCE } else { SNAPSHOT_FILES };
-        self.shared.change_marker(|marker| {
-            marker.format = marker.format.max(format);
-            if marker.stage == Stage::Creating {
-                marker.stage = Stage::Complete;
-            }
-        })?;
-        files::restore_owner(&self.shared.dir);
-        Ok(writer)
     }
 }

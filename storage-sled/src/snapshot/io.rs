@@ -1,6 +1,7 @@
 //! Writes snapshots to files, and reads them from any offset, on tokio's blocking threads.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::{io, mem};
@@ -55,6 +56,10 @@ fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<Fi
             created => return created,
         }
     }
+}
+
+fn write_failed(shared: &SharedStore, error: &io::Error) -> StorageError {
+    StorageError::new(format!("writing a snapshot to {}", snapshot_dir::dir(&shared.dir).display()), error)
 }
 
 /// A snapshot that is being written.
@@ -127,10 +132,9 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
         let caller = Arc::downgrade(&waiting);
         let work = move |shared: &SharedStore| {
             shared.check_writable()?;
-            file.open(shared, &caller).and_then(|file| step(shared, file)).map_err(|error| {
-                let dir = snapshot_dir::dir(&shared.dir);
-                StorageError::new(format!("writing a snapshot to {}", dir.display()), &error)
-            })
+            file.open(shared, &caller)
+                .and_then(|file| step(shared, file))
+                .map_err(|error| write_failed(shared, &error))
         };
         self.handle.blocking(work).await
     }
@@ -173,23 +177,8 @@ impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
         let len = self.len();
         let end = len.min(offset.saturating_add(max_bytes as u64));
         let (group, snapshot, opened) = (self.group, self.stored.file.clone(), self.file.clone());
-        let failed = move |what: &str, cause: &dyn std::error::Error| {
-            StorageError::message(format!("reading {what} of group {group}"), cause)
-        };
         let read = move |_: &SharedStore| {
-            let path = snapshot.path().display();
-            let file = match opened.get() {
-                Some(file) => file,
-                None => {
-                    let file =
-                        snapshot.open().map_err(|error| failed(&format!("the snapshot {path}"), &error))?;
-                    opened.get_or_init(|| file)
-                }
-            };
-            let content = file::content(len, offset, end, &|bytes, at| read_at(file, bytes, at));
-            let content = content
-                .map_err(|(chunk, error)| failed(&format!("chunk {chunk} of the snapshot {path}"), &error))?;
-            Ok(Bytes::from(content))
+            read_content(group, snapshot.path(), len, offset..end, &opened, &|| snapshot.open())
         };
         let read = self.stored.handle.blocking(read).await;
         if read.is_err() {
@@ -197,4 +186,29 @@ impl<C: RaftTypeConfig> SnapshotSource for Source<C> {
         }
         read
     }
+}
+
+/// Reads `range` of the snapshot `path` of `group`, which has `len` bytes. The first read opens the file.
+fn read_content(
+    group: u64,
+    path: &Path,
+    len: u64,
+    range: Range<u64>,
+    opened: &OnceLock<File>,
+    open: &dyn Fn() -> io::Result<File>,
+) -> Result<Bytes, StorageError> {
+    let path = path.display();
+    let failed = |what: String, cause: &dyn std::error::Error| {
+        StorageError::message(format!("reading {what} of group {group}"), cause)
+    };
+    let file = match opened.get() {
+        Some(file) => file,
+        None => {
+            let file = open().map_err(|error| failed(format!("the snapshot {path}"), &error))?;
+            opened.get_or_init(|| file)
+        }
+    };
+    file::content(len, range.start, range.end, &|bytes, at| read_at(file, bytes, at))
+        .map(Bytes::from)
+        .map_err(|(chunk, error)| failed(format!("chunk {chunk} of the snapshot {path}"), &error))
 }

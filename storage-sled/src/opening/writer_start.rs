@@ -1,0 +1,84 @@
+//! The last step of an opening: makes durable what it has found, and starts the writer.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft_adapters::StorageError;
+
+use super::opener::Opener;
+use crate::db::database::{self, Database, Sizes};
+use crate::db::evidence::Latest;
+use crate::db::shared::SharedStore;
+use crate::db::tally::Tally;
+use crate::db::writer::{self, Writer};
+use crate::directory::error::OpenError;
+use crate::directory::marker::{EVIDENCE, SNAPSHOT_FILES, Stage};
+use crate::directory::{disk, files};
+use crate::segments::LogMarks;
+
+/// What has to be written before the writer takes its first round.
+pub(super) struct WriterStart {
+    /// Closed before `shared`, which unlocks the directory.
+    pub(super) logs: Arc<dyn LogMarks>,
+    pub(super) shared: Arc<SharedStore>,
+    pub(super) sizes: Sizes,
+    pub(super) opener: Opener,
+    /// Whether this opening has found a loss.
+    pub(super) is_set_back: bool,
+    /// The evidence, if it exists and the database agrees with it.
+    pub(super) evidence: Option<Latest>,
+}
+
+impl WriterStart {
+    /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when this returns.
+    pub(super) fn spawn(self) -> Result<std::thread::JoinHandle<()>, OpenError> {
+        let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
+        let is_copy = shared.db().is_copy();
+        let run: Box<dyn FnOnce() + Send> = match shared.frozen {
+            Some(frozen) => Box::new(move || writer::refuse_frozen(&shared, frozen)),
+            None if is_copy => Box::new(move || match self.write_when_there_is_room() {
+                Ok(writer) => writer.run(),
+                Err(cause) => writer::refuse_after(&shared, &cause),
+            }),
+            None => {
+                let writer = self.write().map_err(|e| OpenError::io(&dir, "writing", io::Error::other(e)))?;
+                Box::new(move || writer.run())
+            }
+        };
+        let thread = std::thread::Builder::new().name("sled-writer".to_owned()).spawn(run);
+        thread.map_err(|e| OpenError::io(&dir, "starting a thread", e))
+    }
+
+    fn write_when_there_is_room(self) -> Result<Writer, StorageError> {
+        let shared = &self.shared;
+        shared.wait_for_room(disk::room_for_files, shared.limits.room_needed())?;
+        let action = format!("opening {}", shared.file());
+        let db = database::check_readable(&shared.dir)
+            .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
+            .map_err(|error| StorageError::new(action.clone(), &error))?;
+        if Tally::anew(&db) != Tally::anew(&shared.db()) {
+            return Err(StorageError::message(action, "it has changed since the node has started"));
+        }
+        *shared.database.lock() = Arc::new(db);
+        self.write()
+    }
+
+    /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs, snapshots and evidence
+    /// are durable before the marker makes them count.
+    fn write(self) -> Result<Writer, StorageError> {
+        if self.is_set_back {
+            self.logs.mark_set_back()?;
+        }
+        let writer = Writer::open(self.shared.clone(), self.evidence.filter(|_| !self.is_set_back))?;
+        let has_evidence = self.logs.has_evidence() && self.opener != Opener::GoingBack;
+        let format = if has_evidence { EVIDENCE } else { SNAPSHOT_FILES };
+        self.shared.change_marker(|marker| {
+            marker.format = marker.format.max(format);
+            if marker.stage == Stage::Creating {
+                marker.stage = Stage::Complete;
+            }
+        })?;
+        files::restore_owner(&self.shared.dir);
+        Ok(writer)
+    }
+}
