@@ -14,8 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connect::Link;
 use super::outage::Outage;
-use super::route::Route;
-use crate::body::{FrameBody, Piece};
+use crate::body::Piece;
 use crate::task;
 use crate::traffic::Counters;
 #[cfg(feature = "next-release")]
@@ -44,22 +43,23 @@ struct ControlShared {
 }
 
 impl Control {
-    pub(crate) async fn open(route: &Route) -> Result<Arc<Self>, NetworkError> {
-        let (outbound, body) = FrameBody::bounded(route.options().control_queue);
-        let link = route.open(StreamKind::Control, body).await?;
-        let shared = Arc::new(ControlShared {
-            name: route.name.clone(),
-            counters: route.counters.clone(),
-            outage: route.outage.clone(),
-            waiting: Mutex::new(Ok(BTreeMap::new())),
-        });
-        Ok(Arc::new(Self {
+    /// Begins to read answers from `link`, whose body sends what is put into `outbound`. `name` is that of the peer.
+    pub(crate) fn new(
+        link: Link,
+        outbound: mpsc::Sender<Piece>,
+        name: String,
+        counters: Arc<Counters>,
+        outage: Arc<Outage>,
+    ) -> Arc<Self> {
+        let shared =
+            Arc::new(ControlShared { name, counters, outage, waiting: Mutex::new(Ok(BTreeMap::new())) });
+        Arc::new(Self {
             peer_store: link.peer_store,
             outbound,
             next_id: AtomicU64::new(1),
             _reader: task::spawn_owned(read(link, shared.clone())),
             shared,
-        }))
+        })
     }
 
     pub(crate) fn is_open(&self) -> bool {

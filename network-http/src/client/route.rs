@@ -217,10 +217,16 @@ impl Route {
         opening.await
     }
 
+    async fn open_control(&self) -> Result<Arc<Control>, NetworkError> {
+        let (outbound, body) = FrameBody::bounded(self.options().control_queue);
+        let link = self.open(StreamKind::Control, body).await?;
+        Ok(Control::new(link, outbound, self.name.clone(), self.counters.clone(), self.outage.clone()))
+    }
+
     fn start_control(self: &Arc<Self>) -> Opening {
         let peer = self.clone();
         let attempt = tokio::spawn(async move {
-            let result = Control::open(&peer).await;
+            let result = peer.open_control().await;
             *peer.control.lock() = match &result {
                 Ok(control) => ControlSlot::Open(control.clone()),
                 Err(_) => ControlSlot::None,

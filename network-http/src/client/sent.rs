@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use openraft_adapters::SnapshotSource;
 
-use super::snapshot::WINDOW_BYTES;
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 
+/// About how many bytes may be sent but not yet received: those in buffers and in the peer's default window.
+pub(super) const WINDOW_BYTES: u64 = 8 << 20;
 /// For how many chunks the checksum before them is remembered. The chunks that were sent and have not arrived are usually
 /// fewer.
 const MARKS_MAX: usize = 256;

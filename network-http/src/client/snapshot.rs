@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::bulk;
 use super::connect::Link;
 use super::group_route::GroupRoute;
-use super::sent::SentPart;
+use super::sent::{SentPart, WINDOW_BYTES};
 use crate::body::{FrameBody, Piece, ReadFrameError};
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 use crate::transfers::{Direction, Progress};
@@ -28,8 +28,6 @@ use crate::wire::{self, SnapshotEnd, SnapshotReady, StreamKind, WireError};
 
 /// How many pieces may wait for the connection: a chunk and its head.
 const QUEUED_PIECES: usize = 2;
-/// About how many bytes may be sent but not yet received: those in buffers and in the peer's default window.
-pub(super) const WINDOW_BYTES: u64 = 8 << 20;
 /// The pauses before attempts to continue. They grow while nothing more arrives.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// How often in a row a transfer may break without any more bytes at the peer.

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{Error, RootCertStore};
 
-use super::TlsError;
+use super::error::TlsError;
 
 /// The side of a connection on which a certificate is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

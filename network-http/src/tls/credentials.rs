@@ -11,10 +11,14 @@ use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
 use super::authorities::{Authorities, Side, provider};
+use super::error::TlsError;
 use super::expiry::{CertificateEnd, ChainLink};
-use super::files::{Contents, certificates, private_key};
+use super::explain;
+use super::files::{Contents, TlsFiles, certificates, private_key};
 use super::validity::Validity;
-use super::{HTTP2, TlsError, TlsFiles, explain};
+
+/// The name of HTTP/2 in the handshake (ALPN).
+pub(super) const HTTP2: &[u8] = b"h2";
 
 /// What the other side of a connection demands of this program's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

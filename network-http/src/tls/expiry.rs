@@ -4,7 +4,8 @@ use std::path::Path;
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 
-use super::{TlsFiles, explain};
+use super::explain;
+use super::files::TlsFiles;
 
 const DAY_S: u64 = 24 * 3_600;
 /// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same time.

@@ -14,10 +14,11 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::authorities::Side;
-use super::credentials::Credentials;
+use super::credentials::{Credentials, HTTP2};
 use super::names::Shown;
+use super::stream::Connection;
 use super::trust::Accepted;
-use super::{Connection, HTTP2, Tls, TlsMode, explain};
+use super::{Tls, TlsMode, explain};
 
 /// The first byte of a connection with TLS. No method of HTTP begins with it.
 const HANDSHAKE: u8 = 0x16;

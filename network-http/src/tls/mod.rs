@@ -1,6 +1,6 @@
 //! TLS for a node's one port: between nodes, and for clients. Both sides show a certificate.
 //!
-//! - this file: [`Tls`], made from three `files`.
+//! - this file: [`Tls`], made from three `files`. `error`: why they cannot be used.
 //! - `credentials`: what is made from them. `authorities`: whether a certificate passes a list of CAs.
 //! - `renewal`: when changed files are taken into use. `trust`: which connections that closes.
 //! - `expiry`: when the certificates end. `validity` reads their dates.
@@ -15,6 +15,7 @@
 
 mod authorities;
 mod credentials;
+mod error;
 mod expiry;
 mod explain;
 mod files;
@@ -39,6 +40,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 
 use authorities::Side;
 use credentials::{Credentials, Demand};
+pub use error::TlsError;
 pub use expiry::{CertificateEnd, ChainLink};
 use files::Contents;
 pub use files::TlsFiles;
@@ -56,9 +58,6 @@ pub(crate) use validity::Validity;
 /// A header in the answer of a node that requires TLS to a request in plain text.
 pub const REQUIRES_TLS_HEADER: &str = "x-raft-requires-tls";
 
-/// The name of HTTP/2 in the handshake (ALPN).
-const HTTP2: &[u8] = b"h2";
-
 /// What a node does with plain text. A cluster that runs without TLS changes to it in the order of these modes, one node
 /// after the other; each mode works beside the one before and the one after.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,11 +71,6 @@ pub enum TlsMode {
     #[default]
     Require,
 }
-
-/// Why the files cannot be used. The text says which file, and why.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(String);
 
 /// The certificates of a program, for its server and for its connections to others. Clones share them.
 ///

@@ -7,9 +7,10 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::authorities::Side;
 use super::credentials::{Credentials, Demand};
+use super::error::TlsError;
 use super::expiry::Reminder;
 use super::files::Contents;
-use super::{Tls, TlsError, TlsMode, handshake, names};
+use super::{Tls, TlsMode, handshake, names};
 
 /// How often a server looks whether its files have changed.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);

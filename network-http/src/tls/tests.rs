@@ -205,7 +205,7 @@ async fn http2_is_offered_only_for_a_connection_that_will_speak_it() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let dialer = Dialer::new(Some(client), LONG);
-    for (dialer, expected) in [(dialer.clone(), None), (dialer.for_http2(), Some(HTTP2))] {
+    for (dialer, expected) in [(dialer.clone(), None), (dialer.for_http2(), Some(credentials::HTTP2))] {
         let accepting = async {
             let (stream, _) = listener.accept().await.unwrap();
             tokio_rustls::TlsAcceptor::from(server.in_use().server.clone()).accept(stream).await.unwrap()

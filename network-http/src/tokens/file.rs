@@ -1,18 +1,45 @@
 //! The file of tokens. No error repeats a word of it, because any may be a secret.
 
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 use http::HeaderValue;
 
-use super::{SCHEME, TokenHolder};
 use crate::role::Role;
 use crate::small_file::read_small_file;
 
+/// What comes before the token in the header. Its case does not matter (RFC 9110, 11.1).
+pub(super) const SCHEME: &str = "Bearer ";
 /// A shorter token could be guessed.
 const MIN_CHARACTERS: usize = 20;
 /// The limit for the file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
+
+/// Whose token a request has. Its text names the token for a log, without the secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenHolder {
+    pub(super) role: Role,
+    name: Option<Arc<str>>,
+    /// The number of its line in the file, from 1.
+    line: usize,
+}
+
+impl TokenHolder {
+    /// The role that the file gives to the token; [`Role::Node`] if it gives none.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+}
+
+impl fmt::Display for TokenHolder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "the token of {name}"),
+            None => write!(f, "the token in line {}", self.line),
+        }
+    }
+}
 
 /// One token.
 #[derive(Debug, PartialEq, Eq)]

@@ -17,10 +17,9 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use crate::role::Role;
-use file::Line;
+pub use file::TokenHolder;
+use file::{Line, SCHEME};
 
-/// What comes before the token in the header. Its case does not matter (RFC 9110, 11.1).
-const SCHEME: &str = "Bearer ";
 /// How often a server looks whether the file has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
@@ -39,31 +38,6 @@ struct SharedTokens {
     /// file cannot replace a newer one.
     refused: Mutex<Option<String>>,
     changed: Notify,
-}
-
-/// Whose token a request has. Its text names the token for a log, without the secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TokenHolder {
-    role: Role,
-    name: Option<Arc<str>>,
-    /// The number of its line in the file, from 1.
-    line: usize,
-}
-
-impl TokenHolder {
-    /// The role that the file gives to the token; [`Role::Node`] if it gives none.
-    pub fn role(&self) -> Role {
-        self.role
-    }
-}
-
-impl fmt::Display for TokenHolder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name {
-            Some(name) => write!(f, "the token of {name}"),
-            None => write!(f, "the token in line {}", self.line),
-        }
-    }
 }
 
 impl TokenSet {
