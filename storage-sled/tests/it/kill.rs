@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use openraft_adapters::engine::Vote;
 use openraft_adapters::{IoFlushed, flushed};
+use openraft_test_support::files::copy_dir;
 
-use crate::support::{copy, open, run};
+use crate::support::{open, run};
 
 #[tokio::test]
 async fn a_kill_at_any_completion_loses_nothing_completed() {
@@ -21,7 +22,7 @@ async fn a_kill_at_any_completion_loses_nothing_completed() {
         // All are submitted at once; each completion takes a copy while the later ones are queued or half done.
         let io = IoFlushed::new(move |result| {
             result.unwrap();
-            copy(&from, &to);
+            copy_dir(&from, &to);
             *completed.lock().unwrap() += 1;
         });
         log.append(run(1, n * 10..n * 10 + 10, 3_000), io);

@@ -6,11 +6,12 @@ use std::path::Path;
 use openraft_adapters::engine::{BasicNode, LogId, Membership, SnapshotMeta, StoreId, StoredMembership};
 use openraft_adapters::{GroupStage, GroupStore, Identity, IdentityStore};
 use openraft_storage_sled::{OpenError, SledOptions, SledStore};
+use openraft_test_support::files::copy_dir;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::set_back::history;
-use crate::support::{T, append, copy, files, meta, open, options, raw, read_all, run};
+use crate::support::{T, append, files, meta, open, options, raw, read_all, run};
 use crate::upgrade::in_format;
 
 /// A node with the groups 0 and 8, which has left the group 7.
@@ -71,7 +72,7 @@ async fn a_node_refuses_it_a_reader_reads_it_and_a_tool_recovers_it() {
             let dir = dir.path();
             in_format(dir, format).await;
             damage(dir, how);
-            copy(dir, twin.path());
+            copy_dir(dir, twin.path());
             let said = refusal(twin.path());
             assert!(said.contains("raftctl recover") && said.contains("move the directory aside"), "{said}");
 

@@ -8,9 +8,10 @@ use openraft_adapters::{
     Entry, EntryPayload, EntryRange, GroupRecord, GroupStage, GroupStore, IdentityStore, flushed,
 };
 use openraft_storage_sled::{GoBackError, OpenError, SledStore};
+use openraft_test_support::files::copy_dir;
 use tempfile::TempDir;
 
-use crate::support::{T, append, copy, files, format, id, meta, open, options, raw};
+use crate::support::{T, append, files, format, id, meta, open, options, raw};
 
 /// Gives `group` a log in which this node has the store `store_id`.
 async fn begin(store: &SledStore<T>, group: u64, store_id: StoreId) {
@@ -72,7 +73,7 @@ async fn no_changed_bit_and_no_cut_of_db_loses_a_record_unnoticed() {
         changed[at] ^= 1 << (at % 8);
         for bytes in [&changed[..], &db[..at]] {
             let dir = tempfile::tempdir().unwrap();
-            copy(whole.path(), dir.path());
+            copy_dir(whole.path(), dir.path());
             fs::write(dir.path().join("db"), bytes).unwrap();
             match SledStore::<T>::open(dir.path(), options()) {
                 Ok(store) if store.is_set_back() => set_back += 1,
@@ -104,7 +105,7 @@ async fn an_older_copy_of_db_sets_the_store_back() {
 #[tokio::test]
 async fn an_older_copy_of_db_with_its_evidence_is_shown_by_a_log_without_a_record() {
     let (dir, older) = history().await;
-    copy(older.path(), dir.path());
+    copy_dir(older.path(), dir.path());
     check_set_back(dir.path(), "group 8 has a log").await;
 }
 
@@ -151,7 +152,7 @@ async fn a_db_that_is_empty_or_gone_is_refused_and_nothing_is_put_in_its_place()
 async fn at_the_upgrade_a_log_without_its_record_shows_a_db_that_is_behind() {
     let (dir, older) = history().await;
     let sound = tempfile::tempdir().unwrap();
-    copy(dir.path(), sound.path());
+    copy_dir(dir.path(), sound.path());
     // A program that keeps no records uses the directory's store id in all its groups.
     let store = open(sound.path());
     begin(&store, 9, store.identity().replica.store_id).await;

@@ -97,20 +97,6 @@ pub(crate) fn bytes(dir: &Path) -> u64 {
     entries.map(of).sum()
 }
 
-/// Copies a directory with everything in it.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 /// A directory and everything in it, each with the time of its last change and the checksum of its content.
 pub(crate) fn files(path: &Path) -> BTreeMap<PathBuf, (SystemTime, u32)> {
     let changed = std::fs::metadata(path).unwrap().modified().unwrap();

@@ -10,8 +10,9 @@ use openraft_adapters::engine::{
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IdentityStore, flushed};
 use openraft_log_store::LogStore;
 use openraft_storage_sled::{GoBackError, OpenError, Release, SledStore};
+use openraft_test_support::files::copy_dir;
 
-use crate::support::{T, append, copy, format, id, meta, normal, open, options, raw, run};
+use crate::support::{T, append, format, id, meta, normal, open, options, raw, run};
 
 const HEAD: u8 = 0x10;
 const RECORD: u8 = 0x20;
@@ -81,12 +82,12 @@ pub(crate) async fn in_format(dir: &Path, number: u32) {
         return;
     }
     let kept = tempfile::tempdir().unwrap();
-    copy(dir, kept.path());
+    copy_dir(dir, kept.path());
     LogStore::<T>::remove_evidence(&kept.path().join("log")).unwrap();
     go_back(dir).await;
     for (name, since) in [("log", 5), ("snapshots", 6)] {
         if number >= since {
-            copy(&kept.path().join(name), &dir.join(name));
+            copy_dir(&kept.path().join(name), &dir.join(name));
         }
     }
     state_format(dir, number);
@@ -147,11 +148,11 @@ async fn segments_beside_a_marker_of_an_earlier_format_are_never_continued() {
     write_logs(dir.path()).await;
     // Such segments are left by an upgrade that was cut short. Then release 0.1.0 wrote to sled.
     let old = tempfile::tempdir().unwrap();
-    copy(&dir.path().join("log"), &old.path().join("log"));
+    copy_dir(&dir.path().join("log"), &old.path().join("log"));
     append(&open(dir.path()).log(2), run(5, 50..60, 10)).await;
     let newer = content(dir.path()).await;
     go_back(dir.path()).await;
-    copy(&old.path().join("log"), &dir.path().join("log"));
+    copy_dir(&old.path().join("log"), &dir.path().join("log"));
     assert_eq!(content(dir.path()).await, newer);
 }
 
@@ -161,14 +162,14 @@ async fn once_the_marker_is_replaced_what_is_left_in_sled_does_not_count() {
     write_logs(dir.path()).await;
     go_back(dir.path()).await;
     let old = tempfile::tempdir().unwrap();
-    copy(dir.path(), old.path());
+    copy_dir(dir.path(), old.path());
     append(&open(dir.path()).log(2), run(5, 50..60, 10)).await;
     let newer = content(dir.path()).await;
     // As if an upgrade to format 6 had been cut short before it removed anything.
     let [from, to] = [dir.path(), old.path()];
     state_format(to, 6);
-    copy(&from.join("log"), &to.join("log"));
-    copy(&from.join("snapshots"), &to.join("snapshots"));
+    copy_dir(&from.join("log"), &to.join("log"));
+    copy_dir(&from.join("snapshots"), &to.join("snapshots"));
     go_back(old.path()).await;
     assert_eq!(content(old.path()).await, newer);
 }
@@ -213,7 +214,7 @@ async fn a_damaged_log_in_sled_is_reported_and_stays_as_it_is() {
         (HEAD, true, "it is missing"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        copy(whole.path(), dir.path());
+        copy_dir(whole.path(), dir.path());
         let db = raw(dir.path());
         let (key, value) = db.scan_prefix([kind]).last().unwrap().unwrap();
         if removed {
