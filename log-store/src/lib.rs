@@ -17,7 +17,7 @@
 //! - `journal`: the segment that is written to, and those that hold live entries.
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
-//!   `readiness`: what the writer needs before a round, and waits for. `pace`: when the writer waits for a busy runtime.
+//!   `readiness`: what the writer needs before a round, and waits for.
 //! - `rounds`, `replay`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
@@ -39,7 +39,6 @@ mod journal;
 mod log;
 mod mark;
 mod outline;
-mod pace;
 mod packed;
 mod queue;
 mod readiness;

@@ -6,44 +6,12 @@ use std::time::Duration;
 
 use openraft_adapters::{IoFlushed, RaftTypeConfig, StorageError};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::group::{Group, Work};
 
 /// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for the last.
 const ROUND_BYTES: u64 = 4 << 20;
-
-/// The writes of a round count as those of many groups if the group changes this often from one to the next.
-const MANY_GROUPS: u32 = 8;
-
-/// Finds out whether many groups write.
-#[derive(Default)]
-struct Writers {
-    last_group: Option<u64>,
-    changes: u32,
-    /// The runtime in which one of the groups runs, if there are many.
-    runtime: Option<Handle>,
-}
-
-impl Writers {
-    /// Called on the thread that submits a write to the log of `group`.
-    fn note(&mut self, group: u64) {
-        if self.last_group.replace(group) != Some(group) {
-            self.changes = self.changes.saturating_add(1);
-            if self.changes == MANY_GROUPS {
-                self.runtime = Handle::try_current().ok();
-            }
-        }
-    }
-}
-
-/// What the writer does next.
-pub(crate) struct Round<C: RaftTypeConfig> {
-    pub(crate) submissions: Vec<Submission<C>>,
-    /// If the writes are those of many groups: the runtime in which one of them runs. See [`Pace`](crate::pace::Pace).
-    pub(crate) runtime: Option<Handle>,
-}
 
 pub(crate) struct Submission<C: RaftTypeConfig> {
     pub(crate) group: Arc<Group<C>>,
@@ -60,8 +28,6 @@ struct QueueState<C: RaftTypeConfig> {
     waiting: Vec<(u64, oneshot::Sender<()>)>,
     /// The writer sleeps, and the next write must wake it.
     sleeps: bool,
-    /// The groups that have written since the last round began.
-    writers: Writers,
     failed: Option<StorageError>,
     closed: bool,
 }
@@ -79,7 +45,6 @@ impl<C: RaftTypeConfig> Queue<C> {
             shown: 0,
             waiting: Vec::new(),
             sleeps: false,
-            writers: Writers::default(),
             failed: None,
             closed: false,
         };
@@ -113,7 +78,6 @@ impl<C: RaftTypeConfig> Queue<C> {
         }
         state.queued += 1;
         submission.group.submitted.store(state.queued, Relaxed);
-        state.writers.note(submission.group.id);
         state.items.push(submission);
         if std::mem::take(&mut state.sleeps) {
             drop(state);
@@ -122,7 +86,7 @@ impl<C: RaftTypeConfig> Queue<C> {
     }
 
     /// Takes the writes of the next round. Waits while there are none. Returns `None` once the queue is closed and empty.
-    pub(crate) fn take(&self) -> Option<Round<C>> {
+    pub(crate) fn take(&self) -> Option<Vec<Submission<C>>> {
         let mut state = self.lock();
         // Committed log ids alone are not worth a round.
         while state.shown == state.queued {
@@ -145,12 +109,10 @@ impl<C: RaftTypeConfig> Queue<C> {
             .position(|item| !matches!(item.work, Work::Committed(_)))
             .map_or(0, |at| at + 1);
         let count = fits.count().max(first);
-        let runtime = std::mem::take(&mut state.writers).runtime;
         if count == state.items.len() {
-            return Some(Round { submissions: std::mem::take(&mut state.items), runtime });
+            return Some(std::mem::take(&mut state.items));
         }
-        // The next round has its writes already, and must not wait for more.
-        Some(Round { submissions: state.items.drain(..count).collect(), runtime: None })
+        Some(state.items.drain(..count).collect())
     }
 
     /// Readers see `count` more writes.

@@ -34,7 +34,7 @@ fn committed_hints_that_wait_belong_to_their_groups() {
         submit(id, Work::Committed(LogId::new(1, 1, index)));
     }
     submit(1, vote(1));
-    let waiting = queue.take().unwrap().submissions;
+    let waiting = queue.take().unwrap();
     let hints: Vec<_> = waiting
         .iter()
         .filter_map(|one| match one.work {
@@ -43,19 +43,6 @@ fn committed_hints_that_wait_belong_to_their_groups() {
         })
         .collect();
     assert_eq!(hints, [(1, 5), (2, 8)], "only an older hint of the same group is replaced");
-}
-
-#[tokio::test]
-async fn only_a_round_of_many_groups_names_a_runtime_to_wait_for() {
-    let writer = start(&MemoryDisk::new(2), 1).unwrap();
-    let queue = &writer.shared.queue;
-    let names_runtime = |groups: u64| {
-        for id in (0..20).map(|write| write * groups / 20) {
-            queue.submit(Submission { group: group(&writer, id), work: vote(1), flushed: None });
-        }
-        queue.take().unwrap().runtime.is_some()
-    };
-    assert_eq!([1, 20, 2].map(names_runtime), [false, true, false]);
 }
 
 #[test]
