@@ -3,19 +3,14 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::StorageError;
+use parking_lot::Mutex;
 #[cfg(unix)]
 use rustix::io::Errno;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-
-/// Locks a mutex, even if another thread has panicked while it held the lock. This is safe for values that a panic
-/// cannot leave half changed.
-pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Runs `work` on tokio's blocking threads. It takes a box, because tokio's code would otherwise be compiled again for every
 /// kind of work.
@@ -31,7 +26,7 @@ pub async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StorageError> {
     let Ok(runtime) = Handle::try_current() else { return Ok(read()) };
-    let result = Arc::new(parking_lot::Mutex::new(None));
+    let result = Arc::new(Mutex::new(None));
     let slot = result.clone();
     let work = Box::new(move || *slot.lock() = Some(read()));
     spawn(&runtime, work).await.map_err(|e| {
