@@ -18,7 +18,7 @@ use crate::exit::Failure;
 use crate::http::{Answer, Call, Http, HttpError};
 pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
-use crate::wire::{ErrorBody, ErrorCode, NO_FORWARD_HEADER, STATUS_PATH};
+use crate::wire::{ErrorBody, ErrorCode, STATUS_PATH, leader_only};
 
 /// How long one attempt may take before the client asks another node. This is longer than the default write timeout of a node,
 /// because the node's own answer says more.
@@ -175,7 +175,7 @@ impl Client {
     }
 
     async fn call_at(&self, whom: Whom, call: &Call, repeat: Repeat) -> Result<Answered, CallError> {
-        let call = call.clone().header(NO_FORWARD_HEADER, "1");
+        let call = leader_only(call.clone());
         let env = self.http.env();
         let is_read = call.method == Method::GET && repeat == Repeat::Freely;
         let mut end = env.now() + self.timeout;
@@ -412,8 +412,8 @@ mod tests {
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = Client::new(vec![listener.local_addr().unwrap().to_string()], Duration::from_secs(4));
-        tokio::spawn(serve(listener, Router::new().route("/key", put(refuses_late))).into_future());
-        let error = client.call(&Call::new(Method::PUT, "/key"), Repeat::Freely).await.unwrap_err();
+        tokio::spawn(serve(listener, Router::new().route("/order", put(refuses_late))).into_future());
+        let error = client.call(&Call::new(Method::PUT, "/order"), Repeat::Freely).await.unwrap_err();
         assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
     }
 

@@ -45,8 +45,8 @@ pub enum Command {
     /// Write the whole state into one file.
     ///
     /// `restore` makes a new cluster from the file. It contains every write that was acknowledged before the backup began. It has
-    /// a checksum, and replaces an earlier file only when it is complete. For other programs, use an export: it has no checksum
-    /// and no versions of keys.
+    /// a checksum, and replaces an earlier file only when it is complete. Its content is a snapshot of the application, which other
+    /// programs cannot read.
     ///
     /// It is refused if the cluster has groups. Only its owner can read the file.
     Backup(BackupOptions),

@@ -1,4 +1,4 @@
-//! What `export` and `backup` share: the state of one node, copied as it comes.
+//! Copies the state of one node as it comes, for `backup` and for an application's own exports.
 
 mod replacement;
 

@@ -90,8 +90,8 @@ mod tests {
     #[test]
     fn a_long_sentence_is_one_line_for_scripts_and_fits_a_terminal() {
         let failure = Failure::error("word ".repeat(40).trim_end());
-        assert_eq!(failure.text("raft-kv", false).lines().count(), 1);
-        let text = failure.text("raft-kv", true);
+        assert_eq!(failure.text("shop", false).lines().count(), 1);
+        let text = failure.text("shop", true);
         assert!(text.lines().all(|line| line.ends_with("word") && line.len() <= spoken::COLUMNS), "{text}");
     }
 }

@@ -17,7 +17,7 @@ use crate::access::Access;
 /// How long it may take to open a connection. This is short, so that a node which is down does not delay the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The largest answer that is read into memory: a value of 1 MiB, of which JSON may write every byte in six.
+/// The largest answer that is read into memory: 1 MiB of data, of which JSON may write every byte in six.
 const MAX_ANSWER_BYTES: usize = 7 << 20;
 
 /// Connections to nodes, kept open between requests. A clone shares them.

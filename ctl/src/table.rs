@@ -141,10 +141,7 @@ mod tests {
                 members,
                 ..Default::default()
             };
-            version(
-                "raft-kv",
-                &[("a:1".into(), Ok(status)), ("b:2".into(), Err("connection refused".into()))],
-            )
+            version("shop", &[("a:1".into(), Ok(status)), ("b:2".into(), Err("connection refused".into()))])
         };
         let all = leader(vec![member(1, None), member(2, Some(5))]);
         assert!(all.starts_with("the cluster has version 4; all its nodes know version 5"), "{all}");
@@ -152,7 +149,7 @@ mod tests {
             assert_eq!(leader(vec![member(1, None), member(2, known)]), "the cluster has version 4\n");
         }
         assert_eq!(
-            version("raft-kv", &[("a:1".into(), Ok(NodeStatus::default()))]),
+            version("shop", &[("a:1".into(), Ok(NodeStatus::default()))]),
             "",
             "a node of release 0.1.0 says nothing"
         );

@@ -15,7 +15,7 @@ pub enum Repeat {
     Freely,
     /// No. It is sent again only if it certainly had no effect.
     OnlyIfNotDone,
-    /// Yes. It is a write on the condition that the key has a certain version, which it changes. So at most one attempt takes
+    /// Yes. It is a write on the condition of a certain version, which it changes. So at most one attempt takes
     /// effect. But if a later attempt finds another version, the reason may be an earlier attempt of unknown outcome.
     WhileVersionStands,
 }

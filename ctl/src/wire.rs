@@ -1,4 +1,4 @@
-//! The paths of requests to nodes, and the errors in their answers.
+//! The paths and headers of requests to nodes, and the errors in their answers.
 
 use http::StatusCode;
 use openraft_client::api;
@@ -6,8 +6,13 @@ use openraft_client::api::Code;
 pub(crate) use openraft_client::api::GROUPS_HEALTH_PATH;
 use serde::{Deserialize, Serialize};
 
+use crate::http::Call;
+
 /// A node that does not lead passes a request on to the leader. An application may answer `not_leader` instead if the request
 /// has this header. This client always sets it, because it finds the leader itself.
+pub const LEADER_ONLY_HEADER: &str = "openraft-leader-only";
+/// The name of [`LEADER_ONLY_HEADER`] in release 0.2.0. The client sets it too, for applications that know only this one.
+#[deprecated(note = "use `LEADER_ONLY_HEADER`")]
 pub const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 /// The status of a node.
 pub const STATUS_PATH: &str = api::STATUS_PATH;
@@ -30,19 +35,27 @@ pub const BACKUP_PATH: &str = api::BACKUP_PATH;
 /// The same, but the node does not ask the leader first, so the state may be old.
 pub const STALE_BACKUP_PATH: &str = api::STALE_BACKUP_PATH;
 
-/// The kind of an error. Programs decide by this; the message is for people.
+/// Adds [`LEADER_ONLY_HEADER`] to `call`, under both of its names.
+#[allow(deprecated)]
+pub(crate) fn leader_only(call: Call) -> Call {
+    call.header(LEADER_ONLY_HEADER, "1").header(NO_FORWARD_HEADER, "1")
+}
+
+/// The kind of an error: a [`Code`] of the library, or one that the routes of an application may answer with. Programs decide by
+/// this; the message is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// The key has no value.
+    /// A read has found nothing.
     NotFound,
     /// No such path.
     UnknownRoute,
     /// The path does not support this method.
     MethodNotAllowed,
-    /// The key is empty, too long or not UTF-8.
+    /// An alias of [`BadQuery`](Self::BadQuery).
+    #[deprecated(note = "use `BadQuery`")]
     BadKey,
-    /// The value is too long.
+    /// The request's body is too long.
     ValueTooLarge,
     /// The query string is not understood.
     BadQuery,
@@ -66,9 +79,9 @@ pub enum ErrorCode {
     TransferFailed,
     /// The change of the members was refused.
     ChangeRefused,
-    /// The key has another version than the write asks for. Nothing was changed.
+    /// A conditional write has found another version than it asks for. Nothing was changed.
     VersionMismatch,
-    /// `If-Match` or `If-None-Match` does not hold: nothing was changed, or the value is not given.
+    /// `If-Match` or `If-None-Match` does not hold: nothing was changed, or nothing is returned.
     PreconditionFailed,
     /// A code this version does not know.
     #[serde(other)]
@@ -81,7 +94,9 @@ impl ErrorCode {
         Some(match self {
             Self::UnknownRoute => Code::UnknownRoute,
             Self::MethodNotAllowed => Code::MethodNotAllowed,
-            Self::BadQuery | Self::BadKey | Self::BadBody => Code::BadQuery,
+            Self::BadQuery | Self::BadBody => Code::BadQuery,
+            #[allow(deprecated)]
+            Self::BadKey => Code::BadQuery,
             Self::NotProposed | Self::NotLeader | Self::ReadTimedOut => Code::NotProposed,
             Self::Overloaded => Code::Overloaded,
             Self::OutcomeUnknown => Code::OutcomeUnknown,
@@ -107,7 +122,7 @@ pub struct ErrorBody {
     /// The address of the leader, if the node knows it and is not the leader itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// With `version_mismatch`: the version that the key has; 0 if it has no value.
+    /// With `version_mismatch`: the version that was found; 0 if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }

@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn only_a_process_without_a_terminal_goes_on_after_a_hangup() {
         for (stat, none) in [
-            ("7 (raft-kv) S 1 7 7 0 -1 4194560", true),
+            ("7 (shop) S 1 7 7 0 -1 4194560", true),
             ("7 (a) 0 (b)) S 1 7 7 34816 7 4194560", false),
             ("nonsense", false),
             ("", false),

@@ -6,7 +6,7 @@ use base64::DecodeError;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use clap::ValueEnum;
-pub(crate) use openraft_ctl::wire::{ErrorBody, ErrorCode, NO_FORWARD_HEADER};
+pub(crate) use openraft_ctl::wire::{ErrorBody, ErrorCode, LEADER_ONLY_HEADER};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +25,16 @@ pub(crate) const HEALTH_PATH: &str = "/healthz";
 /// Whether the node can serve.
 pub(crate) const READY_PATH: &str = "/readyz";
 
+/// This interface's own name for [`LEADER_ONLY_HEADER`].
+pub(crate) const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 /// The version of the value: the log index of the entry that wrote it.
 pub(crate) const VERSION_HEADER: &str = "x-raft-kv-version";
 /// The log index of the last write in what the answering node exports.
 pub(crate) const APPLIED_INDEX_HEADER: &str = "x-raft-kv-applied-index";
+
+/// The code for a key that is empty, too long or not UTF-8.
+#[allow(deprecated, reason = "this interface has promised the code to its clients")]
+pub(crate) const BAD_KEY: ErrorCode = ErrorCode::BadKey;
 
 /// The characters that are percent-encoded in a path: all except letters, digits and the ones removed here.
 const KEY_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');

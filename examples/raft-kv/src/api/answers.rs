@@ -10,7 +10,7 @@ use openraft_node::{BodyError, Consistency as Freshness, HumanTime, Node, ReadEr
 
 use crate::limits::LimitError;
 use crate::state::KvState;
-use crate::wire::{Consistency, ErrorCode, NO_FORWARD_HEADER, SNAPSHOT_PATH};
+use crate::wire::{Consistency, ErrorCode, LEADER_ONLY_HEADER, NO_FORWARD_HEADER, SNAPSHOT_PATH};
 
 use super::errors::ApiError;
 
@@ -22,8 +22,9 @@ pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> 
         (metrics.id, metrics.current_leader)
     };
     let node = node.raft_node();
+    let leader_only = headers.contains_key(LEADER_ONLY_HEADER) || headers.contains_key(NO_FORWARD_HEADER);
     // A removed node goes on to answer that it was removed, and names no leader.
-    if leader == Some(me) || !headers.contains_key(NO_FORWARD_HEADER) || node.why_no_member().is_some() {
+    if leader == Some(me) || !leader_only || node.why_no_member().is_some() {
         return Ok(());
     }
     let address = node.leader_elsewhere();
@@ -85,6 +86,7 @@ const OPTIONS: [(&str, &str); 3] = [
     (" (or raise max_unapplied_bytes)", ""),
 ];
 
+/// Makes the advice of the library fit this program. It works on the text, because a leader sends a follower only that.
 fn with_options(advice: String) -> String {
     OPTIONS.iter().fold(advice, |advice, (setting, option)| advice.replace(setting, option))
 }

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::limits::LimitError;
 use crate::state::NO_VERSION;
-use crate::wire::{ErrorBody, ErrorCode};
+use crate::wire::{BAD_KEY, ErrorBody, ErrorCode};
 
 /// An error on its way to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) fn http_status(code: ErrorCode) -> StatusCode {
     match code {
         ErrorCode::NotFound | ErrorCode::UnknownRoute => StatusCode::NOT_FOUND,
         ErrorCode::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-        ErrorCode::BadKey | ErrorCode::BadQuery | ErrorCode::BadBody => StatusCode::BAD_REQUEST,
+        BAD_KEY | ErrorCode::BadQuery | ErrorCode::BadBody => StatusCode::BAD_REQUEST,
         ErrorCode::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ErrorCode::NotLeader => StatusCode::MISDIRECTED_REQUEST,
         ErrorCode::TransferFailed | ErrorCode::ChangeRefused | ErrorCode::VersionMismatch => {
@@ -63,7 +63,7 @@ pub(super) fn http_status(code: ErrorCode) -> StatusCode {
 impl From<LimitError> for ApiError {
     fn from(error: LimitError) -> Self {
         let code = match error {
-            LimitError::EmptyKey | LimitError::KeyTooLarge(_) => ErrorCode::BadKey,
+            LimitError::EmptyKey | LimitError::KeyTooLarge(_) => BAD_KEY,
             LimitError::ValueTooLarge(_) => ErrorCode::ValueTooLarge,
         };
         Self::new(code, error.to_string())

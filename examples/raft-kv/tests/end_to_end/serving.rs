@@ -110,6 +110,9 @@ fn a_node_that_hangs_is_passed_over_by_the_client() {
 fn a_follower_that_must_not_forward_names_the_leader() {
     let (cluster, started) = Cluster::start(&[]);
     let follower = started.leader % 3 + 1;
+    let headers = ["openraft-leader-only: 1"];
+    let refused = request_with(cluster.address(follower), "PUT", "/v1/kv/k", &headers, b"v").unwrap();
+    refused.error(421, "not_leader");
     let headers = ["x-raft-kv-no-forward: 1"];
     let answer = request_with(cluster.address(follower), "PUT", "/v1/kv/k", &headers, b"v").unwrap();
     answer.error(421, "not_leader");
