@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 release=deae7ef
 lists=$PWD/tests/api/0.2.0
-packages=(engine adapters replication core multi log-store storage-sled network-http client node ctl logs)
+packages=(engine adapters replication core multi log-store storage-sled network-http client node logs)
 
 # Rustdoc's JSON is not stable. The variable that allows it makes cargo compile some dependencies again, so they have a
 # directory of their own.
@@ -21,7 +21,7 @@ trap 'rm -rf "$copy"' EXIT
 
 document() {
     rm -f "$json"/*.json
-    RUSTDOCFLAGS="-Z unstable-options --output-format json --cap-lints allow" \
+    RUSTDOCFLAGS="-Z unstable-options --output-format json --cap-lints allow ${more_flags:-}" \
         cargo doc --quiet --locked --no-deps --lib "$@"
 }
 
@@ -32,6 +32,9 @@ each_package() {
     for name in "${packages[@]//-/_}"; do
         "$1" "$json/openraft_$name.json" "$lists/openraft_$name.txt"
     done
+    # This package hides modules from its documentation which the release has promised.
+    more_flags=--document-hidden-items document --package=openraft-ctl
+    "$1" "$json/openraft_ctl.json" "$lists/openraft_ctl.txt"
     # Only this package has features for users. Above, it had both.
     for name in "" sled routes; do
         document --package=openraft-node --no-default-features --features "$name"

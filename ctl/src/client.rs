@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use crate::access::Access;
 use crate::exit::Failure;
 use crate::http::{Answer, Call, Http, HttpError};
+#[doc(inline)]
 pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
 use crate::wire::{ErrorBody, ErrorCode, STATUS_PATH, leader_only};

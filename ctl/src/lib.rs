@@ -39,51 +39,72 @@
 //!
 //! # Layout
 //!
-//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options. [`Program`]: whose commands they are.
-//! - [`status`], with the [`table`] of nodes, and `health`. [`members`]: who is in the cluster; `replace` brings one back.
-//!   [`groups`]: its groups; `discard` drops a replica of one. [`orders`]: transfer of
-//!   leadership, snapshots, the version. [`backup`]: a backup and its restoring; [`download`] copies it.
-//! - [`doctor`], [`recover`], [`go_back`]: for directories of nodes that do not run.
+//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options. [`Program`]: whose commands
+//!   they are.
 //! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
-//! - [`client`]: finds the leader, and repeats what may be repeated. [`verdict`] says what an answer means for that.
+//! - [`client`]: finds the leader, and repeats what may be repeated.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`input`]: the limit for a file that a command reads whole.
-//! - [`output`], [`progress`], [`spoken`], [`exit`]: how results, progress and errors are printed, and how the program ends.
+//! - [`output`], [`exit`]: how results and errors are printed, and how the program ends.
+//!
+//! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays public.
+//!
+//! - `status`, with the `table` of nodes, and `health`. `members`: who is in the cluster; `replace` brings one back.
+//! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the version.
+//!   `require_token`: the token between nodes.
+//! - `backup`: a backup and its restoring; `download` copies it.
+//! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run.
+//! - `verdict`: what an answer means for the client. `progress`, `spoken`: a line of progress, and text that fits a terminal.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
 pub mod address;
+#[doc(hidden)]
 pub mod backup;
 pub mod client;
 mod command;
 mod commands;
 mod discard;
+#[doc(hidden)]
 pub mod doctor;
+#[doc(hidden)]
 pub mod download;
 pub mod exit;
+#[doc(hidden)]
 pub mod go_back;
+#[doc(hidden)]
 pub mod groups;
 mod health;
 pub mod http;
 pub mod input;
+#[doc(hidden)]
 pub mod members;
 pub mod options;
+#[doc(hidden)]
 pub mod orders;
 pub mod output;
 mod program;
+#[doc(hidden)]
 pub mod progress;
+#[doc(hidden)]
 pub mod recover;
 mod replace;
 mod require_token;
 pub mod serve;
+#[doc(hidden)]
 pub mod spoken;
+#[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
 pub mod verdict;
 pub mod wire;
 
+#[doc(inline)]
+pub use backup::Restored;
 pub use command::Command;
 pub use commands::Commands;
 pub use program::{Environment, Program};
