@@ -9,8 +9,8 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use openraft_adapters::engine::LogId;
@@ -18,6 +18,7 @@ use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftLogStora
 use openraft_bench::raw_file::{RawFile, RawLogs};
 use openraft_bench::{load, usage};
 use openraft_log_store::{LogOptions, LogStore};
+use parking_lot::Mutex;
 
 openraft_adapters::declare_raft_types!(
     /// Proposals of bytes.
@@ -163,7 +164,7 @@ async fn append<L: RaftLogStorage<T> + ?Sized>(log: &L, next: &Mutex<u64>, load:
     let kept = KEPT / load.groups;
     let submit = |io: IoFlushed| {
         // Appends must be submitted in the order of their indexes.
-        let mut next = next.lock().expect("nobody panics here");
+        let mut next = next.lock();
         let first = *next;
         *next += load.entries;
         if first / kept < *next / kept && first >= kept {

@@ -1,10 +1,11 @@
 //! A TCP proxy in front of a node. It simulates a line that has a limited rate, and breaks now and then.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -53,7 +54,7 @@ impl Way {
     async fn pass(&self, bytes: usize, rate: Option<u64>) {
         let Some(rate) = rate else { return };
         let at = {
-            let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free_at = self.free_at.lock();
             let begin = free_at.unwrap_or_else(Instant::now).max(Instant::now());
             *free_at.insert(begin + Duration::from_secs_f64(bytes as f64 / rate as f64))
         };

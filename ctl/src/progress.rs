@@ -2,8 +2,11 @@
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Goes to the beginning of the line of a terminal, and clears it.
 pub const AGAIN: &str = "\r\x1b[K";
@@ -13,6 +16,10 @@ const EVERY: Duration = Duration::from_secs(1);
 
 /// While this exists, the terminal has a line that says what the command does and for how long. Others see nothing of it.
 pub struct Progress(Arc<Mutex<ProgressState>>);
+
+// The lock does not say so itself. Every change is one assignment, so a panic leaves the state valid.
+impl UnwindSafe for Progress {}
+impl RefUnwindSafe for Progress {}
 
 struct ProgressState {
     doing: String,
@@ -43,13 +50,13 @@ impl Progress {
 
     /// So many more bytes are done.
     pub fn add(&self, bytes: usize) {
-        lock(&self.0).bytes += bytes as u64;
+        self.0.lock().bytes += bytes as u64;
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.ended = true;
         if state.shown {
             eprint!("{AGAIN}");
@@ -57,14 +64,10 @@ impl Drop for Progress {
     }
 }
 
-fn lock(state: &Mutex<ProgressState>) -> MutexGuard<'_, ProgressState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn show(state: Arc<Mutex<ProgressState>>) {
     loop {
         tokio::time::sleep(EVERY).await;
-        let mut state = lock(&state);
+        let mut state = state.lock();
         if state.ended {
             return;
         }

@@ -1,12 +1,13 @@
 //! `Braked`: a state machine that a test may hold up, before a batch or while it writes or installs a snapshot.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::{
     EntryRange, LogIdOf, RaftStateMachine, SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder,
     SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::cluster::Names;
@@ -57,7 +58,7 @@ impl Brake {
 
     /// What each batch applied so far weighed.
     pub fn batches(&self) -> Vec<u64> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.1.lock().clone()
     }
 
     async fn passed(&self) {
@@ -82,7 +83,7 @@ impl<M: RaftStateMachine<Names>> RaftStateMachine<Names> for Braked<M> {
 
     async fn apply(&mut self, entries: EntryRange<Names>) -> Result<Vec<u64>, StorageError> {
         self.brake.passed().await;
-        self.brake.1.lock().unwrap_or_else(PoisonError::into_inner).push(entries.weight());
+        self.brake.1.lock().push(entries.weight());
         self.machine.apply(entries).await
     }
 

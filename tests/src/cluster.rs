@@ -1,8 +1,8 @@
 //! A cluster in memory for tests: real cores over a router, on tokio's clock, which a test may pause.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,6 +10,7 @@ use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemSnapshots, MemSta
 use openraft_adapters::{Env, LogIdOf, Spawn, TaskHandle};
 use openraft_core::{Config, Raft, RaftParts, ServerState, SharedBudget, Sleepers};
 use openraft_engine::{BasicNode, InitialNodes, Replica, StoreId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::brake::{Brake, Braked};
@@ -69,19 +70,15 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    fn lock(&self) -> MutexGuard<'_, Vec<&'static str>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The names of those that have not ended.
     pub fn running(&self) -> Vec<&'static str> {
-        self.lock().clone()
+        self.running.lock().clone()
     }
 }
 
 impl Spawn for Tasks {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
-        self.lock().push(name);
+        self.running.lock().push(name);
         let ends = Ends { name, tasks: self.clone() };
         self.spawner.spawn(
             name,
@@ -101,7 +98,7 @@ struct Ends {
 
 impl Drop for Ends {
     fn drop(&mut self) {
-        let mut running = self.tasks.lock();
+        let mut running = self.tasks.running.lock();
         let at = running.iter().position(|name| *name == self.name).expect("it was noted when it started");
         running.swap_remove(at);
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use maplit::btreeset;
 use openraft_tests::sim::kv::run;
 use openraft_tests::sim::{Chosen, Coverage, Options, Reached, from_ranges, ranges};
 
@@ -46,7 +47,7 @@ fn a_fault_that_is_left_out_is_not_made_and_those_before_it_are() {
 
 #[test]
 fn what_a_failure_prints_can_be_read_again() {
-    for (numbers, words) in [(BTreeSet::from([3, 7, 8, 9]), "3,7-9"), (BTreeSet::new(), "none")] {
+    for (numbers, words) in [(btreeset! {3, 7, 8, 9}, "3,7-9"), (BTreeSet::new(), "none")] {
         assert_eq!(ranges(&numbers), words);
         assert_eq!(from_ranges(words), Ok(numbers));
     }

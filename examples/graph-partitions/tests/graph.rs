@@ -9,6 +9,7 @@ use graph_partitions::edges::{of_packages, parse};
 use graph_partitions::graph::Change;
 use graph_partitions::plan::{Plan, PlanChange, Stage};
 use graph_partitions::{Client, Degrees, Neighbour, Reached, Served, serve};
+use maplit::btreemap;
 use openraft_test_support::ports::addresses;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -26,7 +27,7 @@ fn random_edges(seed: u64, count: usize) -> BTreeSet<(String, String)> {
 }
 
 fn plain_reach(edges: &BTreeSet<(String, String)>, from: &str, hops: u32) -> BTreeMap<String, u32> {
-    let mut reached = BTreeMap::from([(from.to_owned(), 0)]);
+    let mut reached = btreemap! {from.to_owned() => 0};
     for hop in 1..=hops {
         for (a, b) in edges {
             if reached.get(a) == Some(&(hop - 1)) && !reached.contains_key(b) {
@@ -191,7 +192,7 @@ fn vertices_stay_in_their_partitions_for_ever() {
 #[test]
 fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
     let mut plan = Plan::default();
-    let placement = |node| BTreeMap::from([(1, vec![node])]);
+    let placement = |node| btreemap! {1 => vec![node]};
     plan.apply(&PlanChange::Begin { replicas: 1, placement: placement(1) });
     plan.apply(&PlanChange::Begin { replicas: 1, placement: placement(2) });
     assert_eq!(plan.placement(), placement(1));

@@ -3,12 +3,12 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use openraft_tests::explore::{Order, Outcome, Scope, Size, run, scopes};
+use parking_lot::Mutex;
 
 /// Searches every order of events, within stated bounds, of real engines and their flow control.
 #[derive(Parser)]
@@ -108,10 +108,10 @@ fn search(chosen: &[Scope], order: Order, threads: usize, limit: Duration) -> Ve
                         |states, depth| eprintln!("{}: {states} states, depth {depth} ...", scope.name);
                     let outcome = run(scope, order, limit, progress).expect("the scopes are sound");
                     println!("{outcome}");
-                    outcomes.lock().expect("no search panics").push(outcome);
+                    outcomes.lock().push(outcome);
                 }
             });
         }
     });
-    outcomes.into_inner().expect("no search panics")
+    outcomes.into_inner()
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::ops::Range;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Parser;
 use openraft_tests::sim::kv;
 use openraft_tests::sim::{Chosen, Coverage, Failure, Options, Report, from_ranges, groups, ranges};
+use parking_lot::Mutex;
 
 /// Simulates clusters of real cores on virtual time, with faults of network, disk, clock and process.
 #[derive(Parser)]
@@ -124,12 +124,12 @@ fn run_all(arguments: &Arguments, faults: &Chosen) -> (Vec<Report>, Option<Box<F
                     if done.is_multiple_of(every) && all > 1 {
                         eprint!("{done} of {all} seeds{}", if shows { "\r" } else { "\n" });
                     }
-                    reports.lock().expect("no thread panics with it").push((seed, report));
+                    reports.lock().push((seed, report));
                 }
             });
         }
     });
-    let mut reports = reports.into_inner().expect("no thread panicked");
+    let mut reports = reports.into_inner();
     reports.sort_by_key(|(seed, _)| *seed);
     let mut good = Vec::new();
     for (_, report) in reports {

@@ -5,11 +5,11 @@ use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use openraft_test_support::process::Process;
 use openraft_test_support::wait::poll_within;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::disk::Disk;
@@ -109,12 +109,12 @@ impl Cluster {
 
     /// The nodes that are members, as far as the administrator has had it confirmed.
     pub fn members(&self) -> BTreeSet<u64> {
-        lock(&self.members).clone()
+        self.members.lock().clone()
     }
 
     /// Notes that a node is a member from now on, or no longer.
     pub(super) fn set_member(&self, id: u64, member: bool) {
-        let mut members = lock(&self.members);
+        let mut members = self.members.lock();
         if member {
             members.insert(id)
         } else {
@@ -144,18 +144,18 @@ impl Cluster {
 
     /// Removes and returns the descriptions of the defects seen so far.
     pub fn take_defects(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.defects))
+        std::mem::take(&mut self.defects.lock())
     }
 
     /// Removes and returns the remarks for the report.
     pub(super) fn take_remarks(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.remarks))
+        std::mem::take(&mut self.remarks.lock())
     }
 
     /// Records a defect.
     pub(crate) fn defect(&self, what: String) {
         eprintln!("chaos: DEFECT: {what}");
-        lock(&self.defects).push(what);
+        self.defects.lock().push(what);
     }
 
     /// From its next start on, node `id` runs `program` with `options`, besides those of all nodes. Clients and administrator
@@ -310,7 +310,7 @@ impl Cluster {
                 let what = format!("node {id} ended by itself with {status}: {}", self.last_words(id));
                 match (may_end, joining) {
                     (false, _) => self.defect(what),
-                    (true, true) => lock(&self.remarks).push(format!("while it joined, {what}")),
+                    (true, true) => self.remarks.lock().push(format!("while it joined, {what}")),
                     (true, false) => {}
                 }
                 false
@@ -462,15 +462,10 @@ impl Cluster {
     }
 
     fn node(&self, id: u64) -> MutexGuard<'_, Node> {
-        let node = lock(&self.nodes[(id - 1) as usize]);
+        let node = self.nodes[(id - 1) as usize].lock();
         debug_assert_eq!(node.id, id, "nodes are numbered from 1");
         node
     }
-}
-
-/// Ignores poisoning: every change here is a single step, so a panic leaves the value valid.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for Cluster {

@@ -5,15 +5,15 @@
 //! claimed, except by faults that run alone. Those leave a copy of all data on some node.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::clock_ns;
-use super::cluster::{Cluster, lock};
+use super::cluster::Cluster;
 use super::fault::{Draw, Kind};
 use super::load;
 use super::net::Place;
@@ -109,7 +109,7 @@ impl<'a> Inflictor<'a> {
 
     /// The injected faults in the order in which they began, and the remarks for the report.
     pub fn into_done(self) -> (Vec<Inflicted>, Vec<String>) {
-        let state = self.state.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let state = self.state.into_inner();
         let mut done = state.done;
         done.sort_by_key(|fault| fault.begin_ns);
         (done, state.notes)
@@ -123,14 +123,14 @@ impl<'a> Inflictor<'a> {
         while Instant::now() < wake && !self.is_over(until) {
             std::thread::sleep(Duration::from_millis(20));
             // Check for unexpected exits now, so that they are reported next to the fault before them.
-            if lock(&self.state).running == 0 {
+            if self.state.lock().running == 0 {
                 self.cluster.check_running();
             }
         }
     }
 
     fn wait_for_calm(&self, until: Instant) {
-        while lock(&self.state).running > 0 && !self.is_over(until) {
+        while self.state.lock().running > 0 && !self.is_over(until) {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -147,7 +147,7 @@ impl<'a> Inflictor<'a> {
             Kind::Remove if members.len() <= MIN_MEMBERS => Kind::Join,
             kind => kind,
         };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_free = |id: &u64| !state.claimed.contains(id) && self.cluster.runs(*id);
         let free: Vec<u64> = order.iter().copied().filter(is_free).collect();
         let first = *free.first()?;
@@ -196,7 +196,7 @@ impl<'a> Inflictor<'a> {
         let healed_ns = clock_ns();
         let returned = self.await_return(&plan.nodes);
         let end_ns = clock_ns();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.claimed.retain(|id| !plan.nodes.contains(id));
         state.changing &= !plan.kind.changes_members();
         state.running -= 1;

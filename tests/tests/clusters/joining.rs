@@ -1,7 +1,7 @@
 //! Tests of nodes that join a cluster, over real cores in memory, on virtual time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::memory::MemIdentity;
@@ -12,6 +12,7 @@ use openraft_core::join::{Admission, JoinError, Joining};
 use openraft_core::{Config, ServerState};
 use openraft_engine::{BasicNode, ClusterId, Replica, StoreId};
 use openraft_tests::cluster::{Cluster, Names, replica};
+use parking_lot::Mutex;
 
 const CLUSTER: ClusterId = ClusterId(77);
 
@@ -115,7 +116,7 @@ impl JoinNetwork<Names> for Outdated {
         if *member == request.node {
             return Ok(JoinReply::Refused { reason: "asked itself".to_owned() });
         }
-        let mut left = self.answers.lock().unwrap();
+        let mut left = self.answers.lock();
         if *left == 0 {
             return Ok(JoinReply::Admitted { cluster_id: CLUSTER });
         }
@@ -131,7 +132,7 @@ async fn a_joiner_that_is_still_taken_for_the_leader_does_not_ask_itself() {
     let joining = joining(&directory, &[1], true);
     let waiting = joining.waiting();
     assert_eq!(joining.join(&members, &Env::tokio()).await.unwrap(), CLUSTER);
-    assert_eq!(*members.answers.lock().unwrap(), 0);
+    assert_eq!(*members.answers.lock(), 0);
     assert!(waiting.has_changed().unwrap());
 }
 

@@ -1,10 +1,11 @@
 //! The spans by which one follows a write through all nodes.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_core::Config;
 use openraft_tests::cluster::Cluster;
+use parking_lot::Mutex;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -14,7 +15,7 @@ struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -40,7 +41,7 @@ async fn a_write_is_found_in_the_log_of_every_node_by_its_log_id() {
     for id in 1..=3 {
         cluster.applied(id, written.log_id.index).await;
     }
-    let lines = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+    let lines = String::from_utf8(lines.0.lock().clone()).unwrap();
     for id in 1..=3 {
         let span = format!("write{{id={id} log_id={}}}: openraft_core::writes: ", written.log_id);
         let mut told: Vec<_> = lines.lines().filter_map(|line| Some(line.split_once(&span)?.1)).collect();

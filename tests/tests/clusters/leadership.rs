@@ -2,11 +2,12 @@
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_core::{Config, LeadershipChange, LeadershipGuard};
 use openraft_tests::cluster::{Cluster, Names};
+use parking_lot::Mutex;
 
 type Change = LeadershipChange<Names>;
 
@@ -22,12 +23,12 @@ impl Told {
     fn of(cluster: &Cluster, id: u64) -> (Self, LeadershipGuard<Names>) {
         let told = Self::default();
         let into = told.clone();
-        let guard = cluster.raft(id).on_leadership_change(move |change| into.0.lock().unwrap().push(change));
+        let guard = cluster.raft(id).on_leadership_change(move |change| into.0.lock().push(change));
         (told, guard)
     }
 
     fn all(&self) -> Vec<Change> {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 
     /// Gained and Lost alternate, beginning with Gained, and the tokens grow.
@@ -169,11 +170,11 @@ async fn a_hook_that_panics_harms_nobody_and_is_called_again() {
     let calls = Arc::new(Mutex::new(0));
     let counted = calls.clone();
     let _guard = cluster.raft(1).on_leadership_change(move |_| {
-        *counted.lock().unwrap() += 1;
+        *counted.lock() += 1;
         panic!("a hook that panics");
     });
     soon().await;
-    assert_eq!(*calls.lock().unwrap(), 2);
+    assert_eq!(*calls.lock(), 2);
     cluster.raft(1).client_write("the core goes on".into()).await.unwrap();
 }
 

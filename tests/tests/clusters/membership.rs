@@ -2,9 +2,9 @@
 
 #![allow(clippy::disallowed_methods)] // Callers of the stories, not tasks of a node.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use maplit::{btreemap, btreeset};
 use openraft_adapters::Env;
 use openraft_adapters::memory::{Fate, MessageKind, Transit};
 use openraft_core::{ChangeMembershipError, Config, Raft, ServerState, WriteError};
@@ -25,7 +25,7 @@ fn address(id: u64) -> BasicNode {
 
 fn admit(replica: Replica<u64>, promote: bool) -> Change {
     let new = NewNode { store_id: replica.store_id, node: address(replica.node_id), promote };
-    Change::AddLearners(BTreeMap::from([(replica.node_id, new)]))
+    Change::AddLearners(btreemap! {replica.node_id => new})
 }
 
 fn members(raft: &Raft<Names>) -> String {
@@ -114,7 +114,7 @@ async fn all_voters_are_replaced_in_one_change_while_clients_write() {
     }
     let change = Change::Batch(vec![
         Change::ReplaceVoters(new.iter().copied().collect()),
-        Change::RemoveNodes([1, 2, 3].into()),
+        Change::RemoveNodes(btreeset! {1, 2, 3}),
     ]);
     let writes = async {
         let mut acknowledged = Vec::new();
@@ -153,7 +153,7 @@ async fn a_removed_node_learns_of_it_and_campaigns_no_more() {
     let cluster = Cluster::start(3, config()).await;
     let leader = cluster.leader().await;
     let removed = cluster.others(leader)[0];
-    cluster.raft(leader).change_membership(Change::RemoveNodes([removed].into())).await.expect("removed");
+    cluster.raft(leader).change_membership(Change::RemoveNodes(btreeset! {removed})).await.expect("removed");
     let wait = cluster.raft(removed).wait(Some(Duration::from_secs(60)));
     wait.metrics(|m| m.removed, "its removal").await.expect("in time");
     let term = cluster.raft(leader).metrics().borrow().vote.term;
@@ -168,7 +168,7 @@ async fn a_node_that_was_away_when_it_was_removed_is_told_by_the_members_it_asks
     let leader = cluster.leader().await;
     let away = cluster.others(leader)[0];
     cluster.router.isolate(away);
-    cluster.raft(leader).change_membership(Change::RemoveNodes([away].into())).await.expect("removed");
+    cluster.raft(leader).change_membership(Change::RemoveNodes(btreeset! {away})).await.expect("removed");
     // Longer than a removed node is waited for.
     openraft_adapters::Env::tokio().sleep(Duration::from_secs(60)).await;
     let term = cluster.raft(leader).metrics().borrow().vote.term;
@@ -194,7 +194,7 @@ async fn a_wiped_node_is_a_member_again_after_its_removal_and_admission_on_the_n
         panic!("two stores, one node: {refused:?}")
     };
     assert!(refused.to_string().contains("remove the node first"), "{refused}");
-    cluster.raft(leader).change_membership(Change::RemoveNodes([wiped].into())).await.expect("removed");
+    cluster.raft(leader).change_membership(Change::RemoveNodes(btreeset! {wiped})).await.expect("removed");
     cluster.raft(leader).change_membership(admit(new, true)).await.expect("admitted again");
     has_members(cluster.raft(leader), "{1,2,3}").await;
     let last = write(&cluster, leader, "after").await;
@@ -209,8 +209,8 @@ async fn two_changes_at_once_are_refused_with_the_one_under_way_named() {
     let others = cluster.others(leader);
     let raft = cluster.raft(leader);
     let (first, second) = tokio::join!(
-        raft.change_membership(Change::RemoveVoters([others[0]].into())),
-        raft.change_membership(Change::RemoveVoters([others[1]].into()))
+        raft.change_membership(Change::RemoveVoters(btreeset! {others[0]})),
+        raft.change_membership(Change::RemoveVoters(btreeset! {others[1]}))
     );
     first.expect("the first is made");
     let Err(ChangeMembershipError::Refused(refused)) = second else { panic!("{second:?}") };
@@ -228,9 +228,9 @@ async fn of_two_who_compare_and_set_on_one_membership_one_succeeds() {
     let seen = raft.metrics().borrow().membership.log_id.expect("formed");
     let condition = vec![ChangePrecondition::Membership(seen)];
     let others = cluster.others(leader);
-    let first = Change::RemoveVoters([others[0]].into());
+    let first = Change::RemoveVoters(btreeset! {others[0]});
     raft.change_membership_if(first, condition.clone()).await.expect("as seen");
-    let second = Change::RemoveVoters([others[1]].into());
+    let second = Change::RemoveVoters(btreeset! {others[1]});
     let second = raft.change_membership_if(second, condition).await;
     assert!(
         matches!(&second, Err(ChangeMembershipError::Refused(ChangeRefused::Precondition { .. }))),
@@ -243,7 +243,7 @@ async fn a_node_is_reached_at_its_new_address() {
     let cluster = Cluster::start(3, config()).await;
     let leader = cluster.leader().await;
     let moved = cluster.others(leader)[0];
-    let change = Change::SetNodes(BTreeMap::from([(moved, BasicNode::new("elsewhere"))]));
+    let change = Change::SetNodes(btreemap! {moved => BasicNode::new("elsewhere")});
     cluster.raft(leader).change_membership(change).await.expect("moved");
     let last = write(&cluster, leader, "after").await;
     cluster.applied(moved, last).await;
@@ -257,7 +257,7 @@ async fn a_change_that_reached_nobody_is_rolled_back_where_it_was_begun() {
     let old = cluster.leader().await;
     let others = cluster.others(old);
     cluster.router.isolate(old);
-    let change = Change::RemoveVoters([others[0]].into());
+    let change = Change::RemoveVoters(btreeset! {others[0]});
     let changed = cluster.raft(old).force_membership_change(change, Vec::new()).await;
     let Err(ChangeMembershipError::Refused(ChangeRefused::LeadershipLost)) = changed else {
         panic!("{changed:?}")
@@ -277,7 +277,7 @@ async fn a_replaced_leader_does_not_say_that_a_node_is_unknown() {
     let others = cluster.others(old);
     let unknown =
         ChangeMembershipError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { id: 4 }));
-    let removal = || MembershipChange::RemoveNodes([4].into());
+    let removal = || MembershipChange::RemoveNodes(btreeset! {4});
     assert_eq!(cluster.raft(old).change_membership(removal()).await, Err(unknown));
 
     // At rest, the leader does not notice that it is cut off.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maplit::btreemap;
 use openraft_adapters::{Env, RaftLogStorage, flushed};
 use openraft_core::{Config, Fatal};
 use openraft_engine::{BasicNode, Replica, StoreId};
@@ -324,7 +325,7 @@ async fn twin_of(id: u64, last: u64, purges: bool) -> Cluster {
     let store_id = StoreId(99);
     twin.start_empty(Replica { node_id: id, store_id }).await;
     let raft = twin.raft(id);
-    raft.initialize([(id, (store_id, BasicNode::default()))].into()).await.unwrap();
+    raft.initialize(btreemap! {id => (store_id, BasicNode::default())}).await.unwrap();
     twin.leader_among(&[id]).await;
     while raft.client_write("foreign".to_owned()).await.unwrap().log_id.index < last {}
     if purges {

@@ -1,13 +1,14 @@
 //! Tests of a busy leader: the follower that its quorum does not need gets fewer appends, and nobody waits long because of this.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::Env;
 use openraft_adapters::memory::{Fate, MessageKind, Transit};
 use openraft_core::{Config, ReadPolicy};
 use openraft_tests::cluster::Cluster;
+use parking_lot::Mutex;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -34,12 +35,12 @@ impl Busy {
             if message.kind != MessageKind::Append || message.reply {
                 return Fate::Deliver;
             }
-            *counted.lock().unwrap().entry(message.to).or_default() += 1;
+            *counted.lock().entry(message.to).or_default() += 1;
             Fate::Delay(if message.to == near { MS } else { 2 * MS })
         });
         let busy = Self { cluster, env: Env::tokio(), leader, near, far, appends };
         busy.write_until_one_is_left_out(20).await;
-        busy.appends.lock().unwrap().clear();
+        busy.appends.lock().clear();
         busy
     }
 
@@ -52,7 +53,7 @@ impl Busy {
 
     /// Writes `count` times, and then until a write that is sent to `far` is followed by one that is not. Returns the index of the last.
     async fn write_until_one_is_left_out(&self, count: usize) -> u64 {
-        let sent = || self.appends.lock().unwrap().get(&self.far).copied();
+        let sent = || self.appends.lock().get(&self.far).copied();
         let mut last_was_sent = false;
         for nth in 0..count + 10 {
             let (before, (index, _)) = (sent(), self.write().await);
@@ -72,7 +73,7 @@ async fn the_slower_follower_gets_an_append_every_five_milliseconds_and_no_write
         for _ in 0..200 {
             assert_eq!(busy.write().await.1, MS);
         }
-        let appends = busy.appends.lock().unwrap().clone();
+        let appends = busy.appends.lock().clone();
         assert_eq!(appends[&busy.near], 200);
         assert!((40..=45).contains(&appends[&busy.far]), "{appends:?}");
     }
@@ -125,12 +126,12 @@ async fn if_the_leader_is_lost_while_the_spare_follower_is_behind_the_first_time
         let noted = first.clone();
         busy.cluster.router.set_faults(move |message: &Transit<u64>| {
             if message.kind == MessageKind::Vote {
-                noted.lock().unwrap().get_or_insert((message.from, env.now()));
+                noted.lock().get_or_insert((message.from, env.now()));
             }
             Fate::Deliver
         });
         assert_eq!(busy.cluster.leader_among(&[busy.near, busy.far]).await, busy.near);
-        let (asked_first, at) = first.lock().unwrap().expect("somebody has campaigned");
+        let (asked_first, at) = first.lock().expect("somebody has campaigned");
         assert_eq!(busy.env.now(), at.max(isolated + 500 * MS), "round {round}");
         assert_eq!(busy.cluster.names(busy.near), busy.cluster.names(busy.leader));
         hastened += u32::from(asked_first == busy.far);

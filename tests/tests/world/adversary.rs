@@ -1,10 +1,10 @@
 //! A seeded adversary: crashes, losses, repeated and reordered messages, slow disks and state machines, changes of the
 //! membership and lost directories. Then the faults end, and the nodes must agree.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use maplit::{btreemap, btreeset};
 use openraft_engine::{MembershipChange, NewNode};
 use openraft_tests::world::{Members, Node, Payload, Settings, World};
 use rand::rngs::SmallRng;
@@ -120,12 +120,12 @@ impl Run {
         let leader = self.ids.iter().copied().find(|id| self.leads(*id));
         let asked = leader.filter(|_| self.rng.random_bool(0.5)).unwrap_or(id);
         let other = self.any_id();
-        let one = BTreeSet::from([other]);
+        let one = btreeset! {other};
         let change = match self.rng.random_range(0..10) {
             0..4 => {
                 let promote = self.rng.random_bool(0.7);
                 let node: NewNode<String> = self.world.new_node(other, promote);
-                MembershipChange::AddLearners(BTreeMap::from([(other, node)]))
+                MembershipChange::AddLearners(btreemap! {other => node})
             }
             4 => MembershipChange::AddVoters(one),
             5 => MembershipChange::RemoveVoters(one),

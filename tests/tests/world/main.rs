@@ -3,9 +3,10 @@
 
 mod adversary;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use maplit::{btreemap, btreeset};
 use openraft_engine::MembershipChange;
 use openraft_tests::script::world_after;
 use openraft_tests::world::{Settings, Step, World};
@@ -55,9 +56,9 @@ fn any_step(world: &World, rng: &mut SmallRng, number: usize) -> Step {
 /// A change of the membership that somebody may ask for.
 fn any_change(ids: &[u64], world: &World, rng: &mut SmallRng) -> MembershipChange<u64, String> {
     let id = ids[rng.random_range(0..ids.len())];
-    let one = BTreeSet::from([id]);
+    let one = btreeset! {id};
     match rng.random_range(0..5) {
-        0 => MembershipChange::AddLearners(BTreeMap::from([(id, world.new_node(id, true))])),
+        0 => MembershipChange::AddLearners(btreemap! {id => world.new_node(id, true)}),
         1 => MembershipChange::AddVoters(one),
         2 => MembershipChange::RemoveVoters(one),
         3 => MembershipChange::RemoveNodes(one),
@@ -232,8 +233,8 @@ fn several_nodes_that_return_with_different_votes_cost_no_more_than_a_leader_eac
 fn a_step_is_told_in_the_words_of_a_script() {
     let mut world = World::formed(&[1, 2, 3], Settings::default());
     let change = MembershipChange::Batch(vec![
-        MembershipChange::AddLearners(BTreeMap::from([(4, world.new_node(4, true))])),
-        MembershipChange::RemoveNodes(BTreeSet::from([2, 3])),
+        MembershipChange::AddLearners(btreemap! {4 => world.new_node(4, true)}),
+        MembershipChange::RemoveNodes(btreeset! {2, 3}),
     ]);
     assert_eq!(world.words(&Step::Change(1, change)), "member 1 add 4 promote and remove 2 3");
     world.take(&Step::Fire(1));

@@ -6,10 +6,10 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::exit::Failure;
@@ -133,12 +133,12 @@ impl History {
 
     /// Whether every operation so far could be written. A history with holes would be judged wrongly.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.lock();
         file.as_ref().map(|_| ()).map_err(|error| Self::failure(&self.path, error))
     }
 
     fn with(&self, write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>) {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.file.lock();
         if let Ok(open) = &mut *file
             && let Err(error) = write(open)
         {

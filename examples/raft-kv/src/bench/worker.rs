@@ -1,10 +1,11 @@
 //! One client of the load: an operation after the other, never two at once.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -64,12 +65,12 @@ impl Keys {
     }
 
     fn seen(&self, index: usize) -> Option<Seen> {
-        self.lock().get(index).cloned().flatten()
+        self.seen.lock().get(index).cloned().flatten()
     }
 
     /// The key had this value and version at some time. Answers may come in another order than the writes did.
     fn note(&self, index: usize, version: u64, name: &str) {
-        if let Some(slot) = self.lock().get_mut(index)
+        if let Some(slot) = self.seen.lock().get_mut(index)
             && slot.as_ref().is_none_or(|seen| seen.version < version)
         {
             *slot = Some(Seen { version, name: name.into() });
@@ -78,13 +79,9 @@ impl Keys {
 
     /// The key had no value.
     fn note_absent(&self, index: usize) {
-        if let Some(slot) = self.lock().get_mut(index) {
+        if let Some(slot) = self.seen.lock().get_mut(index) {
             *slot = None;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Option<Seen>>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,7 +178,7 @@ impl Load {
 
     /// The counters.
     pub(super) fn stats(&self) -> MutexGuard<'_, Stats> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stats.lock()
     }
 }
 

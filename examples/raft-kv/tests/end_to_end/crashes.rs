@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use openraft_test_support::http::request;
 use openraft_test_support::wait::eventually;
+use parking_lot::Mutex;
 
 use crate::harness::{Cluster, PROGRAM};
 
@@ -67,7 +67,7 @@ fn nothing_acknowledged_is_missing_after_all_three_are_killed_while_writing() {
                         let put = request(address, "PUT", &format!("/v1/kv/{key}"), value.as_bytes());
                         if put.is_ok_and(|answer| answer.status == 200) {
                             count.fetch_add(1, Ordering::Relaxed);
-                            acknowledged.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
+                            acknowledged.lock().insert(key, value);
                         }
                     }
                 });
@@ -80,7 +80,7 @@ fn nothing_acknowledged_is_missing_after_all_three_are_killed_while_writing() {
         });
         cluster.start_all();
         cluster.wait_for_leader();
-        let acknowledged = acknowledged.lock().unwrap();
+        let acknowledged = acknowledged.lock();
         let exports: Vec<String> = (1..=3).map(|id| cluster.export(id)).collect();
         assert!(exports[0] == exports[1] && exports[1] == exports[2], "the nodes differ in round {round}");
         let found: BTreeMap<&str, &str> =

@@ -2,13 +2,13 @@
 //! bounds the gaps in service.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use openraft_test_support::http::request;
 use openraft_test_support::process::signal;
 use openraft_test_support::wait::eventually;
+use parking_lot::Mutex;
 
 use crate::harness::{Cluster, stdout_of};
 use crate::joining::becomes;
@@ -22,10 +22,6 @@ struct Writer {
     /// Each step so far, with its longest time without an acknowledgement.
     gaps: Mutex<Vec<(&'static str, Duration)>>,
     stop: AtomicBool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Writer {
@@ -44,15 +40,15 @@ impl Writer {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            let address = lock(&self.addresses)[0].clone();
+            let address = self.addresses.lock()[0].clone();
             let path = format!("/v1/kv/w-{number:06}");
             match request(&address, "PUT", &path, number.to_string().as_bytes()) {
                 Ok(answer) if answer.status == 200 => {
-                    lock(&self.acknowledged).push((number, Instant::now()));
+                    self.acknowledged.lock().push((number, Instant::now()));
                 }
                 // The write failed or its outcome is unknown. The next one uses another key.
                 _ => {
-                    let mut addresses = lock(&self.addresses);
+                    let mut addresses = self.addresses.lock();
                     if addresses[0] == address {
                         addresses.rotate_left(1);
                     }
@@ -69,18 +65,18 @@ impl Writer {
         step();
         let done = Instant::now();
         eventually("writes to be acknowledged after the step", || {
-            lock(&self.acknowledged).last().is_some_and(|(_, at)| *at > done).then_some(())
+            self.acknowledged.lock().last().is_some_and(|(_, at)| *at > done).then_some(())
         });
-        let acknowledged = lock(&self.acknowledged);
+        let acknowledged = self.acknowledged.lock();
         let times = acknowledged.iter().map(|(_, at)| *at).skip_while(|at| *at < begin);
         let times: Vec<Instant> = std::iter::once(begin).chain(times).collect();
         let gap = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
-        lock(&self.gaps).push((name, gap));
+        self.gaps.lock().push((name, gap));
     }
 
     /// It asks these from now on.
     fn ask(&self, addresses: Vec<String>) {
-        *lock(&self.addresses) = addresses;
+        *self.addresses.lock() = addresses;
     }
 }
 
@@ -163,7 +159,7 @@ pub(crate) fn move_a_cluster() -> Vec<(&'static str, Duration)> {
         let members: Vec<usize> = rest[1..].to_vec();
         writer.ask(addresses(&cluster, &members));
         // Wait for enough writes, so that the next step has data that it could lose.
-        eventually("a hundred writes", || (lock(&writer.acknowledged).len() > 100).then_some(()));
+        eventually("a hundred writes", || (writer.acknowledged.lock().len() > 100).then_some(()));
         writer.step("every node is restarted from its snapshot, one after the other", || {
             for id in &members {
                 cluster.stop(*id);
@@ -175,7 +171,7 @@ pub(crate) fn move_a_cluster() -> Vec<(&'static str, Duration)> {
             }
         });
     });
-    let acknowledged = lock(&writer.acknowledged);
+    let acknowledged = writer.acknowledged.lock();
     assert!(acknowledged.len() > 100, "{} writes", acknowledged.len());
     for id in &rest[1..] {
         let export = cluster.export(*id);
@@ -189,7 +185,7 @@ pub(crate) fn move_a_cluster() -> Vec<(&'static str, Duration)> {
     }
     let snapshots = rest[1..].iter().filter(|id| cluster.status(**id).unwrap()["snapshot_index"].is_u64());
     assert_eq!(snapshots.count(), 3, "they restarted without snapshots");
-    lock(&writer.gaps).clone()
+    writer.gaps.lock().clone()
 }
 
 /// Tells the writer to stop when it goes.

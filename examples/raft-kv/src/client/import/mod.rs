@@ -10,11 +10,12 @@ mod pace;
 mod progress;
 
 use std::collections::btree_map;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::cli::ImportOptions;
@@ -78,7 +79,7 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
             && failure.is_none()
         {
             // The other writers take no more keys, but finish their writes, so that the final count is exact.
-            lock(queue).stopped = true;
+            queue.lock().stopped = true;
             failure = Some(error);
         }
     }
@@ -88,7 +89,7 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
 /// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the boundary.
 async fn interrupted(mut writers: Writers, queue: &Queue, run: &Run) -> Failure {
     let (left, next) = {
-        let mut queue = lock(queue);
+        let mut queue = queue.lock();
         queue.stopped = true;
         (queue.pairs.len() as u64, queue.pairs.next())
     };
@@ -116,16 +117,12 @@ struct Waiting {
     stopped: bool,
 }
 
-fn lock(queue: &Queue) -> MutexGuard<'_, Waiting> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Writes keys one at a time until there are none.
 async fn writer(client: Arc<Client>, queue: Queue, pace: Arc<Pace>, run: Arc<Run>) -> Result<(), Failure> {
     loop {
         let turn = pace.turn().await;
         let next = {
-            let mut queue = lock(&queue);
+            let mut queue = queue.lock();
             if queue.stopped { None } else { queue.pairs.next() }
         };
         let Some((key, value)) = next else { return Ok(()) };

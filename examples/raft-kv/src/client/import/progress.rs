@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::exit::Failure;
@@ -44,7 +45,7 @@ impl Run {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         self.repeated.fetch_add(u64::from(attempts - 1), Ordering::Relaxed);
         let now = Instant::now();
-        let mut pauses = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pauses = self.pauses.lock();
         pauses.longest = pauses.longest.max(now.saturating_duration_since(pauses.last_acknowledged));
         pauses.last_acknowledged = now;
     }
@@ -59,7 +60,7 @@ impl Run {
             keys: self.total,
             acknowledged: self.acknowledged(),
             seconds: self.started.elapsed().as_secs_f64(),
-            longest_pause_s: self.pauses.lock().unwrap_or_else(PoisonError::into_inner).longest.as_secs_f64(),
+            longest_pause_s: self.pauses.lock().longest.as_secs_f64(),
             repeated: self.repeated.load(Ordering::Relaxed),
         }
     }
