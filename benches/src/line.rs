@@ -45,12 +45,12 @@ struct LineState {
 
 /// One direction of the line.
 #[derive(Default)]
-struct Way {
+struct Direction {
     /// When the next piece may leave.
     free_at: Mutex<Option<Instant>>,
 }
 
-impl Way {
+impl Direction {
     async fn pass(&self, bytes: usize, rate: Option<u64>) {
         let Some(rate) = rate else { return };
         let at = {
@@ -76,7 +76,7 @@ impl Line {
         let listener = socket.listen(1024)?;
         let shared =
             Arc::new(LineState { line: self, carried: AtomicU64::new(0), broken: watch::Sender::new(0) });
-        let (there, back) = (Arc::new(Way::default()), Arc::new(Way::default()));
+        let (there, back) = (Arc::new(Direction::default()), Arc::new(Direction::default()));
         let told = shared.clone();
         tokio::spawn(async move {
             loop {
@@ -109,7 +109,7 @@ impl LineState {
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
-        way: &Way,
+        way: &Direction,
         to_node: bool,
     ) {
         // About a tenth of a second on a slow line, so that it really carries what its rate says.

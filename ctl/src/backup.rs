@@ -31,7 +31,7 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     });
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
-    options.output.show(&Found::of(&backup), describe(&backup))
+    options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }
 
 /// Fails if an endpoint has groups. A node of release 0.2.0 would give a backup without them.
@@ -75,7 +75,7 @@ pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> Strin
     if options.data.is_none() {
         text += "The file is intact. With --data, --id and --address it is restored.\n";
     }
-    options.output.show(&Found::of(&backup), text)?;
+    options.output.show(&BackupSummary::of(&backup), text)?;
     // One is not given without the others.
     let (Some(data), Some(id), Some(address)) = (options.data, options.id, options.address) else {
         return Ok(());
@@ -104,14 +104,14 @@ async fn open(file: &Path) -> Result<Backup, Failure> {
 
 /// A backup, in JSON.
 #[derive(Serialize)]
-struct Found<'a> {
+struct BackupSummary<'a> {
     file: String,
     cluster: &'a str,
     last_log_index: u64,
     bytes: u64,
 }
 
-impl<'a> Found<'a> {
+impl<'a> BackupSummary<'a> {
     fn of(Backup { file, cluster, last_log_id, bytes, .. }: &'a Backup) -> Self {
         Self { file: file.display().to_string(), cluster, last_log_index: last_log_id.index, bytes: *bytes }
     }

@@ -32,7 +32,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// The shortest pause after a leader has answered that it is overloaded.
-const LATER_PAUSE: Duration = Duration::from_millis(200);
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,7 +91,7 @@ pub struct Client {
     http: Http,
     targets: Targets,
     /// When the last search for the leader began. The request that searches has the lock, and others wait for its result.
-    looking: tokio::sync::Mutex<Option<Timestamp>>,
+    last_search: tokio::sync::Mutex<Option<Timestamp>>,
     timeout: Duration,
     /// Whether the client waits for an overloaded leader without a limit.
     patient: bool,
@@ -99,7 +99,7 @@ pub struct Client {
 
 /// Which node must answer a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whom {
+enum Recipient {
     Leader,
     /// Any endpoint.
     Anyone,
@@ -107,7 +107,7 @@ enum Whom {
 
 /// The part of a node's status about the leader.
 #[derive(Deserialize)]
-struct Named {
+struct LeaderHint {
     id: u64,
     leader: Option<u64>,
     leader_address: Option<String>,
@@ -142,7 +142,7 @@ impl Client {
         Self {
             http: Http::new(Access::default()),
             targets: Targets::new(endpoints),
-            looking: tokio::sync::Mutex::default(),
+            last_search: tokio::sync::Mutex::default(),
             timeout,
             patient: false,
         }
@@ -150,7 +150,7 @@ impl Client {
 
     /// Adds a certificate and a token, if there are any.
     pub fn with_access(self, access: Access) -> Self {
-        Self { http: Http::new(access), looking: tokio::sync::Mutex::default(), ..self }
+        Self { http: Http::new(access), last_search: tokio::sync::Mutex::default(), ..self }
     }
 
     /// A client like this one, of other endpoints. `None` if there are none.
@@ -166,16 +166,21 @@ impl Client {
 
     /// Sends `call` to the leader until it succeeds, is refused, must not be repeated, or its time is over.
     pub async fn call(&self, call: &Call, repeat: Repeat) -> Result<Answered, CallError> {
-        self.call_at(Whom::Leader, call, repeat).await
+        self.call_at(Recipient::Leader, call, repeat).await
     }
 
     /// Sends `call`, which may be repeated, to one endpoint after the other until it succeeds, is refused, or its time is over. Always begins with
     /// the first endpoint, so that a node that is up again is used again.
     pub async fn call_anyone(&self, call: &Call) -> Result<Answered, CallError> {
-        self.call_at(Whom::Anyone, call, Repeat::Freely).await
+        self.call_at(Recipient::Anyone, call, Repeat::Freely).await
     }
 
-    async fn call_at(&self, whom: Whom, call: &Call, repeat: Repeat) -> Result<Answered, CallError> {
+    async fn call_at(
+        &self,
+        recipient: Recipient,
+        call: &Call,
+        repeat: Repeat,
+    ) -> Result<Answered, CallError> {
         let call = leader_only(call.clone());
         let env = self.http.env();
         let is_read = call.method == Method::GET && repeat == Repeat::Freely;
@@ -189,13 +194,13 @@ impl Client {
         // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
         let mut refused: Option<String> = None;
         loop {
-            let target = match whom {
-                Whom::Leader => {
+            let target = match recipient {
+                Recipient::Leader => {
                     // If the leader is not found in time, the request goes to an endpoint.
                     let _ = env.timeout(end.since(env.now()), self.look_for_leader()).await;
                     self.targets.current().expect("there is an endpoint")
                 }
-                Whom::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
+                Recipient::Anyone => self.endpoints()[attempts as usize % self.endpoints().len()].clone(),
             };
             let left = end.since(env.now());
             let sent = match is_read {
@@ -219,13 +224,13 @@ impl Client {
                 }
                 Verdict::Later { reason } => {
                     waited = true;
-                    pause = pause.max(LATER_PAUSE);
+                    pause = pause.max(OVERLOAD_PAUSE);
                     if self.patient {
                         end = env.now() + self.timeout;
                     }
                     reason
                 }
-                Verdict::Ask { leader, reason } if whom == Whom::Leader => {
+                Verdict::Ask { leader, reason } if recipient == Recipient::Leader => {
                     tracing::debug!(%target, %leader, %reason, "following a redirect");
                     self.targets.leads(&leader, env.now());
                     // The client goes to the first leader that is named at once. Later it pauses, because two nodes might
@@ -285,7 +290,7 @@ impl Client {
     async fn look_for_leader(&self) {
         let env = self.http.env();
         let arrived = env.now();
-        let mut last_began = self.looking.lock().await;
+        let mut last_began = self.last_search.lock().await;
         // If many requests wait for a leader, one of them searches for all.
         if self.targets.knows_leader() || last_began.is_some_and(|began| began >= arrived) {
             return;
@@ -303,8 +308,9 @@ impl Client {
         let doubted = self.targets.doubted();
         let mut found = None;
         while let Some((endpoint, answer)) = answers.next().await {
-            let named = answer.ok().and_then(|answer| serde_json::from_slice::<Named>(&answer.body).ok());
-            let Some(Named { id, leader: Some(leader), leader_address }) = named else { continue };
+            let named =
+                answer.ok().and_then(|answer| serde_json::from_slice::<LeaderHint>(&answer.body).ok());
+            let Some(LeaderHint { id, leader: Some(leader), leader_address }) = named else { continue };
             let passes_on = leader_address.is_none() && leader != id;
             let address = leader_address.unwrap_or_else(|| endpoint.clone());
             let is_doubted = leader == id && Some(&address) == doubted.as_ref();

@@ -19,10 +19,10 @@ const DESPITE_GROUPS: &str = "despite_groups";
 /// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`, `member remove --despite-groups` and
 /// `health --cluster`.
 #[derive(Debug)]
-pub struct Commands(Chosen);
+pub struct Commands(ParsedCommand);
 
 #[derive(Debug)]
-enum Chosen {
+enum ParsedCommand {
     ClusterHealth(HealthOptions),
     RemoveDespiteGroups(MemberCommand),
     Replace(ReplaceOptions),
@@ -38,18 +38,20 @@ impl Commands {
     /// Why it was not done, or not with certainty.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
         match self.0 {
-            Chosen::ClusterHealth(options) => health::check(options, Scope::Cluster).await,
-            Chosen::RemoveDespiteGroups(command) => members::run(command, members::Groups::Ignore).await,
-            Chosen::Replace(options) => replace::replace(options).await,
-            Chosen::Discard(options) => discard::discard(options).await,
-            Chosen::RequireToken(options) => require_token::require_token(options).await,
-            Chosen::Other(command) => command.run(program).await,
+            ParsedCommand::ClusterHealth(options) => health::check(options, Scope::Cluster).await,
+            ParsedCommand::RemoveDespiteGroups(command) => {
+                members::run(command, members::Groups::Ignore).await
+            }
+            ParsedCommand::Replace(options) => replace::replace(options).await,
+            ParsedCommand::Discard(options) => discard::discard(options).await,
+            ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
+            ParsedCommand::Other(command) => command.run(program).await,
         }
     }
 
     /// See [`Command::is_quiet`].
     pub fn is_quiet(&self) -> bool {
-        matches!(&self.0, Chosen::Other(command) if command.is_quiet())
+        matches!(&self.0, ParsedCommand::Other(command) if command.is_quiet())
     }
 }
 
@@ -102,23 +104,27 @@ impl Subcommand for Commands {
 impl FromArgMatches for Commands {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         if let Some(replace) = matches_of(matches, &["member", "replace"]) {
-            return ReplaceOptions::from_arg_matches(replace).map(|options| Self(Chosen::Replace(options)));
+            return ReplaceOptions::from_arg_matches(replace)
+                .map(|options| Self(ParsedCommand::Replace(options)));
         }
         if let Some(discard) = matches_of(matches, &["discard"]) {
-            return DiscardOptions::from_arg_matches(discard).map(|options| Self(Chosen::Discard(options)));
+            return DiscardOptions::from_arg_matches(discard)
+                .map(|options| Self(ParsedCommand::Discard(options)));
         }
         if let Some(require) = matches_of(matches, &[require_token::NAME]) {
             return RequireTokenOptions::from_arg_matches(require)
-                .map(|options| Self(Chosen::RequireToken(options)));
+                .map(|options| Self(ParsedCommand::RequireToken(options)));
         }
         let is_set =
             |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));
         Ok(Self(match Command::from_arg_matches(matches)? {
-            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) => Chosen::ClusterHealth(options),
-            Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
-                Chosen::RemoveDespiteGroups(command)
+            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) => {
+                ParsedCommand::ClusterHealth(options)
             }
-            command => Chosen::Other(command),
+            Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
+                ParsedCommand::RemoveDespiteGroups(command)
+            }
+            command => ParsedCommand::Other(command),
         }))
     }
 

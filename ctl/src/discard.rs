@@ -9,7 +9,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
-use crate::status::{answering, one_cluster};
+use crate::status::{answering, check_one_cluster};
 use crate::verdict::{Verdict, judge};
 use crate::wire::GROUPS_PATH;
 
@@ -45,7 +45,7 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
     let DiscardOptions { cluster, output, group, node, force } = options;
     let client = cluster.client()?;
     let found = answering(&client).await;
-    one_cluster(&found)?;
+    check_one_cluster(&found)?;
     let Some((endpoint, _)) = found.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.id == node))
     else {
         let message = format!("node {node} is not among the endpoints that answer; nothing was changed");

@@ -25,8 +25,9 @@ use crate::wire::{self, ErrorBody};
 /// Reads a file that was just written, and says what it holds.
 type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
-/// Copies what the first endpoint answers to `call` that gives it, to `output` or else to standard output. Once it has begun, a
-/// break is an error: another node's view may be of another moment. `-` is standard output too. Only its owner can read a file.
+/// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`, which only its owner
+/// can read. Without `output`, or with `-`, it goes to standard output. If the transfer breaks, this fails: another node cannot
+/// continue it, because its state may be that of another log index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
     download_checked(cluster, call, output, |_| Box::pin(async { Ok(()) })).await.map(drop)
 }
@@ -42,7 +43,7 @@ pub(crate) async fn download_checked<T>(
     let output = output.filter(|file| file.as_os_str() != "-");
     let client = cluster.client()?;
     let patience = cluster.timeout();
-    // A line in between would spoil what is printed to the same terminal.
+    // A line of progress would be mixed into the data on the same terminal.
     let visible = output.is_some() || !std::io::stdout().is_terminal();
     let progress = Progress::begin_if(visible, "copying the state of a node");
     let mut reasons = Vec::new();
@@ -60,7 +61,7 @@ pub(crate) async fn download_checked<T>(
                 let body = response.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
                 let reason = format!("{endpoint}: {}", ErrorBody::message_of(status, &body));
                 if status == StatusCode::UNPROCESSABLE_ENTITY {
-                    // It is final. Another node might give its state only because it knows less.
+                    // No other node is asked: it might accept only because it does not know the reason for the refusal.
                     return Err(Failure::error(reason));
                 }
                 reasons.push(reason);
@@ -71,7 +72,7 @@ pub(crate) async fn download_checked<T>(
     Err(Failure::error(format!("no endpoint gives its state: {}", reasons.join("; "))))
 }
 
-/// The endpoints in their order, but those at the end that do not answer soon. A node that hangs would take all the patience.
+/// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would use up the timeout.
 async fn silent_ones_last(client: &Client) -> Vec<&String> {
     let mut endpoints: Vec<_> = client.endpoints().iter().collect();
     if endpoints.len() > 1 {
@@ -81,7 +82,7 @@ async fn silent_ones_last(client: &Client) -> Vec<&String> {
     endpoints
 }
 
-/// The head of the answer. A node with much state takes its time for a snapshot: it is waited for as long as it says that it runs.
+/// Waits for the head of the answer, for as long as the node answers checks of its health: a large snapshot takes long to build.
 async fn open(
     http: &Http,
     endpoint: &str,

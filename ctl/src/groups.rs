@@ -61,7 +61,7 @@ pub(crate) async fn groups_of(client: &Client, endpoint: &str) -> Result<Vec<Gro
         .map_err(|error| format!("the answer of {endpoint} is not understood: {error}"))
 }
 
-/// One value for each group. Who has the latest term knows its leader and its members.
+/// One value for each group. Its leader and members are taken from the node with the highest term.
 fn merged(found: Vec<(&str, GroupInfo)>) -> Vec<Group> {
     let mut groups: BTreeMap<u64, (u64, Group)> = BTreeMap::new();
     for (endpoint, info) in found {

@@ -12,19 +12,19 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::HealthOptions;
-use crate::status::{TOGETHER, as_they_come, fitted, node_status, one_cluster};
+use crate::status::{FIRST_BATCH_WITHIN, check_one_cluster, fitted, in_arrival_order, node_status};
 use crate::table::Found;
 use crate::wire::{self, ErrorBody};
 
 /// How long a group may be without a leader. An election takes less.
-const LEADERLESS: Duration = Duration::from_secs(10);
+const MAX_LEADERLESS: Duration = Duration::from_secs(10);
 /// The pause before the groups are looked at again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long members may take to answer if their groups only cause warnings. The check of a container must not time out because
 /// another node hangs.
-const GLANCE: Duration = Duration::from_millis(300);
+const WARNING_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long they may take otherwise.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What must be healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,35 +47,35 @@ struct Health<'a> {
 
 pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Failure> {
     let client = options.cluster.client()?;
-    let (path, well) = match options.live {
+    let (path, healthy_words) = match options.live {
         true => (wire::HEALTH_PATH, "runs"),
         false => (wire::READY_PATH, "is ready"),
     };
     let call = &Call::new(Method::GET, path);
     let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
-    let mut answers = std::pin::pin!(as_they_come(asked, sleep(TOGETHER)));
-    let (mut unwell, mut found) = (0, Vec::new());
+    let mut answers = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
+    let (mut unhealthy, mut found) = (0, Vec::new());
     while let Some(together) = answers.next().await {
         for (health, status) in together {
             let text = match &health.reason {
-                None => format!("{} {well}\n", health.endpoint),
+                None => format!("{} {healthy_words}\n", health.endpoint),
                 Some(reason) => format!("{reason}\n"),
             };
-            unwell += usize::from(!health.healthy);
+            unhealthy += usize::from(!health.healthy);
             found.extend(status);
             options.output.show(&health, fitted(text))?;
         }
     }
-    one_cluster(&found)?;
+    check_one_cluster(&found)?;
     let groups = match scope {
-        Scope::Cluster => check_groups(async || groups_health(&client, &found, LOOK).await).await,
+        Scope::Cluster => check_groups(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await,
         Scope::Endpoints if options.live => Ok(()),
         Scope::Endpoints => {
             warn_of_groups(&client, &found).await;
             Ok(())
         }
     };
-    let endpoints = (unwell > 0).then(|| format!("{unwell} of {} endpoints", client.endpoints().len()));
+    let endpoints = (unhealthy > 0).then(|| format!("{unhealthy} of {} endpoints", client.endpoints().len()));
     let faults: Vec<String> = endpoints.into_iter().chain(groups.err()).collect();
     if faults.is_empty() {
         Ok(())
@@ -117,16 +117,16 @@ async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Re
 
 /// Prints what is wrong with the groups now, on standard error.
 pub(crate) async fn warn_of_groups(client: &Client, found: &[Found]) {
-    for fault in groups_health(client, found, GLANCE).await.unwrap_or_default().faults() {
+    for fault in groups_health(client, found, WARNING_TIMEOUT).await.unwrap_or_default().faults() {
         eprint!("{}", fitted(format!("warning: {fault}\n")));
     }
 }
 
-/// Looks at the groups until each has shown a leader. An error names those that have shown none for [`LEADERLESS`], and the
+/// Looks at the groups until each has shown a leader. An error names those that have shown none for [`MAX_LEADERLESS`], and the
 /// nodes that take no part.
 async fn check_groups(look: impl AsyncFn() -> Result<GroupsHealth, String>) -> Result<(), String> {
     let mut health = look().await?;
-    let end = Instant::now() + LEADERLESS;
+    let end = Instant::now() + MAX_LEADERLESS;
     while !health.leaderless.is_empty() && Instant::now() < end {
         sleep(PAUSE).await;
         let before = std::mem::replace(&mut health, look().await?).leaderless;

@@ -15,7 +15,7 @@ use crate::table::{aligned, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
 /// Between the columns of the list. A role may have single spaces in it.
-const GAP: &str = "  ";
+const COLUMN_GAP: &str = "  ";
 /// How much of a store id the list shows, as logs do. JSON has all of it.
 const STORE_DIGITS: usize = 8;
 
@@ -77,7 +77,7 @@ async fn remove(
     let call = Call::new(Method::DELETE, format!("{MEMBERS_PATH}{id}{}", query(force)));
     // Only a node of this release looks at the groups, and the leader may be of an earlier one.
     let checking = match groups {
-        Groups::Protect => instead_of_an_earlier_leader(client).await,
+        Groups::Protect => client_of_newer_nodes(client).await,
         Groups::Ignore => None,
     };
     changed(match checking {
@@ -87,7 +87,7 @@ async fn remove(
 }
 
 /// Unless the leader is seen to run this release: a client of the endpoints that do, if there are any.
-async fn instead_of_an_earlier_leader(client: &Client) -> Option<Client> {
+async fn client_of_newer_nodes(client: &Client) -> Option<Client> {
     let found = answering(client).await;
     let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
     if statuses().any(|status| status.leader == Some(status.id) && !is_of_an_earlier_release(status)) {
@@ -120,7 +120,7 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     if status.leader == Some(status.id) {
         return Ok(status);
     }
-    if let Some(leader) = leader_behind(client, &status).await {
+    if let Some(leader) = leader_status_via_follower(client, &status).await {
         return Ok(leader);
     }
     Err(Failure::error(format!(
@@ -130,8 +130,9 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     )))
 }
 
-/// The status of the leader that `status` names without an address, as a node does at its address for clients. A node asks for it.
-pub(crate) async fn leader_behind(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
+/// Gets the leader's status through another node, if `status` names a leader without its address. Nodes do that at their address
+/// for clients.
+pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
     let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
     let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;
     let found: Vec<FoundNode> = serde_json::from_slice(&answered.answer.body).ok()?;
@@ -164,7 +165,7 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
 
 /// A member, and what it is.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct MemberRow<'a> {
     role: &'static str,
     #[serde(flatten)]
     member: &'a MemberStatus,
@@ -174,7 +175,7 @@ struct Shown<'a> {
 async fn list(client: &Client, output: OutputOptions) -> Result<(), Failure> {
     let mut status = leader_status(client).await?;
     if let Some(leader) = status.members.iter_mut().find(|member| member.id == status.id) {
-        // It says this of the others only.
+        // A leader's status has these values only for the other members.
         (leader.matched_index, leader.reachable) = (status.flushed_index, Some(true));
     }
     let role = |member: &MemberStatus| match (member.id == status.id, member.voter, member.promote) {
@@ -196,10 +197,12 @@ async fn list(client: &Client, output: OutputOptions) -> Result<(), Failure> {
     }));
     let (widths, mut out) = (widths_of(&rows), Vec::new());
     if !output.json {
-        out.extend(aligned(&rows[0], &widths, GAP).into_bytes());
+        out.extend(aligned(&rows[0], &widths, COLUMN_GAP).into_bytes());
     }
     for (member, row) in status.members.iter().zip(&rows[1..]) {
-        out.extend(output.form(&Shown { role: role(member), member }, aligned(row, &widths, GAP))?);
+        out.extend(
+            output.form(&MemberRow { role: role(member), member }, aligned(row, &widths, COLUMN_GAP))?,
+        );
     }
     say(out)
 }

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 pub const AGAIN: &str = "\r\x1b[K";
 /// A longer line would begin a second one on a narrow terminal, which could not be cleared.
 const WIDTH: usize = 79;
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this exists, the terminal has a line that says what the command does and for how long. Others see nothing of it.
+/// While this exists, the terminal has a line that says what the command does and for how long. Nothing is written to a pipe or a file.
 pub struct Progress(Arc<Mutex<ProgressState>>);
 
 // The lock does not say so itself. Every change is one assignment, so a panic leaves the state valid.
@@ -66,7 +66,7 @@ impl Drop for Progress {
 
 async fn show(state: Arc<Mutex<ProgressState>>) {
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
         let mut state = state.lock();
         if state.ended {
             return;

@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 use crate::client::{CallError, Client};
 use crate::exit::Failure;
 use crate::http::Call;
-use crate::members::leader_behind;
+use crate::members::leader_status_via_follower;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
-use crate::status::{answering, is_of_an_earlier_release, node_status, one_cluster};
+use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node_status};
 use crate::table::Found;
 use crate::wire::MEMBERS_PATH;
 
@@ -42,7 +42,7 @@ pub(crate) struct ReplaceOptions {
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct ReplacementReport {
     #[serde(flatten)]
     replacement: Replacement,
     /// Whether the node is a member now.
@@ -52,7 +52,7 @@ struct Shown {
 pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
     let found = answering(&client).await;
-    one_cluster(&found)?;
+    check_one_cluster(&found)?;
     let node = found.iter().find_map(|(_, status)| status.as_ref().ok().filter(|status| status.id == id));
     let mut others = other_nodes(id, &found);
     if others.is_empty()
@@ -81,7 +81,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
         ReplacedNode::Removed => false,
         _ => timeout(cluster.timeout(), until_member(&others, id)).await.is_ok(),
     };
-    let shown = Shown { replacement, member };
+    let shown = ReplacementReport { replacement, member };
     output.show(&shown, describe(id, &shown))
 }
 
@@ -100,7 +100,7 @@ async fn until_member(client: &Client, id: u64) {
         if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
             asked = node_status(client, leader).await.1;
         } else if let Ok(status) = &asked
-            && let Some(leader) = leader_behind(client, status).await
+            && let Some(leader) = leader_status_via_follower(client, status).await
         {
             asked = Ok(leader);
         }
@@ -113,7 +113,7 @@ async fn until_member(client: &Client, id: u64) {
     futures::future::select_all(client.endpoints().iter().map(|endpoint| Box::pin(is_back(endpoint)))).await;
 }
 
-fn describe(id: u64, Shown { replacement, member }: &Shown) -> String {
+fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementReport) -> String {
     let node = match (replacement.node, member) {
         (ReplacedNode::TakesPart, _) => "takes part in its cluster, and stays as it is",
         (_, true) => "is a member again, with a new store, and catches up",

@@ -24,18 +24,18 @@ use crate::wire::{self, ErrorBody};
 use crate::client::Client;
 
 /// Answers that come within this time are shown together, in the order of the endpoints.
-pub(crate) const TOGETHER: Duration = Duration::from_millis(300);
+pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
 /// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may hang. `status`
 /// waits at least as long for the other endpoints when one has answered.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
-const REFUSES: &str = "shows no status";
-const SILENT: &str = "gave no answer";
+const REFUSED_WORDS: &str = "shows no status";
+const NO_ANSWER_WORDS: &str = "gave no answer";
 /// How often `--watch` shows the nodes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// Returns the results of `asked`: first those that come within the time `together`, in order, and then each as it comes.
-pub(crate) fn as_they_come<T>(
+pub(crate) fn in_arrival_order<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
     together: impl Future,
 ) -> impl Stream<Item = Vec<T>> {
@@ -74,7 +74,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         say(pretty(&found.iter().map(json_of).collect::<Vec<_>>())?)?;
     } else {
         let mut table = Table::default();
-        let mut groups = std::pin::pin!(as_they_come(asked, sleep(TOGETHER)));
+        let mut groups = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
         while let Some(group) = groups.next().await {
             say(fitted(table.lines(&group) + &table::releases(&group)))?;
             found.extend(group);
@@ -83,17 +83,17 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
-        return Err(Failure::error(match reasons.find(|reason| reason.contains(REFUSES)) {
+        return Err(Failure::error(match reasons.find(|reason| reason.contains(REFUSED_WORDS)) {
             Some(reason) => format!("no endpoint answers with its status; {reason}"),
             None => "no endpoint answers; are the nodes running, and is --endpoints right?".to_owned(),
         }));
     }
-    one_cluster(&found)?;
+    check_one_cluster(&found)?;
     health::warn_of_groups(&client, &found).await;
     Ok(())
 }
 
-/// The result of `asked`, unless `patience` has passed since another endpoint has `answered`.
+/// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
 async fn unless_silent(
     endpoint: &str,
     asked: impl Future<Output = Found>,
@@ -108,7 +108,7 @@ async fn unless_silent(
         biased;
         found = asked => found,
         () = silent => {
-            let reason = format!("{endpoint} {SILENT} for {} after another node had", HumanTime(patience));
+            let reason = format!("{endpoint} {NO_ANSWER_WORDS} for {} after another node had", HumanTime(patience));
             (endpoint.to_owned(), Err(reason))
         }
     };
@@ -121,14 +121,14 @@ async fn unless_silent(
 /// What the table shows as the role of an endpoint that has no status for this reason.
 pub(crate) fn role_without_status(reason: &str) -> &'static str {
     match reason {
-        _ if reason.contains(REFUSES) => "refuses",
-        _ if reason.contains(SILENT) => "silent",
+        _ if reason.contains(REFUSED_WORDS) => "refuses",
+        _ if reason.contains(NO_ANSWER_WORDS) => "silent",
         _ => "down",
     }
 }
 
 /// Fails if the nodes that answer belong to different clusters.
-pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
+pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (endpoint, status) in found {
         if let Ok(NodeStatus { cluster_id: Some(id), .. }) = status {
@@ -136,7 +136,7 @@ pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
         }
     }
     if clusters.len() < 2 {
-        return no_twins(found);
+        return check_no_twins(found);
     }
     let each: Vec<String> =
         clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
@@ -149,7 +149,7 @@ pub(crate) fn one_cluster(found: &[Found]) -> Result<(), Failure> {
 }
 
 /// Fails if two leaders do not have each other's stores as members. A list of one node forms a cluster with the same id each time.
-fn no_twins(found: &[Found]) -> Result<(), Failure> {
+fn check_no_twins(found: &[Found]) -> Result<(), Failure> {
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();
     let knows = |one: &NodeStatus, other: &NodeStatus| {
@@ -179,7 +179,7 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
         let (found, ()) = tokio::join!(join_all(asked), sleep(WATCH_EVERY));
         let text =
             Table::default().lines(&found) + &table::releases(&found) + &table::version(program, &found);
-        let apart = one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
+        let apart = check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
         say(format!("{begin}{}\n", fitted(text + &apart)))?;
     }
 }
@@ -196,7 +196,7 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
         Ok(Answer { status, body, .. }) if status.is_success() => serde_json::from_slice(&body)
             .map_err(|e| format!("the answer of {endpoint} is not understood: {e}")),
         Ok(Answer { status, body, .. }) => {
-            Err(format!("{endpoint} {REFUSES}: {}", ErrorBody::message_of(status, &body)))
+            Err(format!("{endpoint} {REFUSED_WORDS}: {}", ErrorBody::message_of(status, &body)))
         }
         Err(error) => Err(error.to_string()),
     };
@@ -242,8 +242,8 @@ mod tests {
             let (role, store_id) = ("leader".to_owned(), store.to_owned());
             (store.to_owned(), Ok(NodeStatus { role, store_id, members: vec![member], ..Default::default() }))
         };
-        assert_eq!(one_cluster(&[leader("a", "b"), leader("b", "b")]), Ok(()));
-        assert!(one_cluster(&[leader("a", "a"), leader("b", "b")]).is_err());
+        assert_eq!(check_one_cluster(&[leader("a", "b"), leader("b", "b")]), Ok(()));
+        assert!(check_one_cluster(&[leader("a", "a"), leader("b", "b")]).is_err());
     }
 
     #[tokio::test(start_paused = true)]
@@ -289,7 +289,7 @@ mod tests {
         let mut answers: Vec<_> = answers.into_iter().map(Some).collect();
         let mut answer = |node: usize| answers[node].take().unwrap().send(node).unwrap();
         let (over, together) = oneshot::channel();
-        let mut come = std::pin::pin!(as_they_come(asked.into_iter(), together));
+        let mut come = std::pin::pin!(in_arrival_order(asked.into_iter(), together));
         answer(2);
         assert_eq!(come.next().now_or_never(), None);
         answer(0);
@@ -307,7 +307,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_shown_before_the_first_answer_or_after_the_last() {
         let (answer, asked) = oneshot::channel();
-        let mut come = std::pin::pin!(as_they_come([asked].into_iter(), std::future::ready(())));
+        let mut come = std::pin::pin!(in_arrival_order([asked].into_iter(), std::future::ready(())));
         assert_eq!(come.next().now_or_never(), None);
         answer.send("late").unwrap();
         assert_eq!(come.next().await, Some(vec![Ok("late")]));

@@ -79,7 +79,7 @@ impl Tasks {
 impl Spawn for Tasks {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
         self.running.lock().push(name);
-        let ends = Ends { name, tasks: self.clone() };
+        let ends = TaskGuard { name, tasks: self.clone() };
         self.spawner.spawn(
             name,
             Box::pin(async move {
@@ -91,12 +91,12 @@ impl Spawn for Tasks {
 }
 
 /// Removes a task from the list when it ends, panics or is aborted.
-struct Ends {
+struct TaskGuard {
     name: &'static str,
     tasks: Tasks,
 }
 
-impl Drop for Ends {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         let mut running = self.tasks.running.lock();
         let at = running.iter().position(|name| *name == self.name).expect("it was noted when it started");

@@ -39,11 +39,11 @@ const RAFTCTL: Program = Program {
 )]
 struct Cli {
     #[command(subcommand)]
-    command: Ours,
+    command: RaftctlCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Ours {
+enum RaftctlCommand {
     #[command(flatten)]
     Operator(Commands),
     /// Print what makes a shell complete the commands.
@@ -61,8 +61,8 @@ async fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     openraft_logs::start("warn");
     let result = match cli.command {
-        Ours::Operator(command) => command.run(&RAFTCTL).await,
-        Ours::Completions { shell } => completions(shell),
+        RaftctlCommand::Operator(command) => command.run(&RAFTCTL).await,
+        RaftctlCommand::Completions { shell } => completions(shell),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

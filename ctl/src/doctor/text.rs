@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use openraft_node::{Examination, LogId};
 
 /// How many groups are named in one line, and how many lines a list has. JSON has all.
-const NAMED: usize = 12;
-const LISTED: usize = 20;
+const MAX_GROUPS_NAMED: usize = 12;
+const MAX_LINES_LISTED: usize = 20;
 
 pub(crate) fn entry(id: Option<LogId<u64>>) -> String {
     id.map_or("none".to_owned(), |id| format!("{} (term {})", id.index, id.leader_id.term))
@@ -15,20 +15,20 @@ pub(crate) fn entry(id: Option<LogId<u64>>) -> String {
 
 /// Names the groups with these numbers, of which there is at least one.
 pub(crate) fn groups(numbers: &[u64]) -> String {
-    let named: Vec<_> = numbers.iter().take(NAMED).map(u64::to_string).collect();
+    let named: Vec<_> = numbers.iter().take(MAX_GROUPS_NAMED).map(u64::to_string).collect();
     match numbers.len() {
         1 => format!("group {}", named[0]),
-        ..=NAMED => format!("groups {}", named.join(", ")),
-        all => format!("groups {} and {} more", named.join(", "), all - NAMED),
+        ..=MAX_GROUPS_NAMED => format!("groups {}", named.join(", ")),
+        all => format!("groups {} and {} more", named.join(", "), all - MAX_GROUPS_NAMED),
     }
 }
 
 /// A line for each sentence, after `lead`.
 pub(crate) fn list(lead: &str, sentences: &[String]) -> String {
     let mut text: String =
-        sentences.iter().take(LISTED).map(|sentence| format!("  {lead}{sentence}\n")).collect();
-    if sentences.len() > LISTED {
-        let _ = writeln!(text, "  {lead}and {} more; --json shows all", sentences.len() - LISTED);
+        sentences.iter().take(MAX_LINES_LISTED).map(|sentence| format!("  {lead}{sentence}\n")).collect();
+    if sentences.len() > MAX_LINES_LISTED {
+        let _ = writeln!(text, "  {lead}and {} more; --json shows all", sentences.len() - MAX_LINES_LISTED);
     }
     text
 }
@@ -49,7 +49,7 @@ pub(crate) fn other_groups(found: &Examination) -> String {
     text
 }
 
-/// What is damaged. What holds for several groups is said once.
+/// Lists the damage. A finding that applies to several groups is listed once.
 pub(crate) fn damage(found: &Examination) -> String {
     let mut places = BTreeMap::<&str, Vec<u64>>::new();
     for group in &found.groups {
@@ -74,6 +74,6 @@ mod tests {
         assert_eq!((groups(&[7]), groups(&[7, 8])), ("group 7".to_owned(), "groups 7, 8".to_owned()));
         assert!(groups(&Vec::from_iter(1..=300)).ends_with("11, 12 and 288 more"));
         let text = list("", &vec!["damage".to_owned(); 300]);
-        assert!(text.lines().count() == LISTED + 1 && text.contains("280 more"), "{text}");
+        assert!(text.lines().count() == MAX_LINES_LISTED + 1 && text.contains("280 more"), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! A private file that is written beside its place, and takes that place when it is complete.
+//! Replaces a file atomically: the new content goes to a private file beside it, which is renamed when it is complete.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -64,7 +64,7 @@ impl Replacement {
 impl Drop for Replacement {
     fn drop(&mut self) {
         if !self.finished {
-            // The error that led here says more than one of this call.
+            // An error of this call is dropped: the one that caused the cleanup is reported.
             let _ = fs::remove_file(&self.partial);
         }
     }

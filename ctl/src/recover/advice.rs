@@ -26,7 +26,7 @@ pub(super) fn advice(
     }
     let Some(best) = compared.best else { return text + &without_best(command, &compared.choices, running) };
     let (survivor, choice) = (&survivors[best], &compared.choices[best]);
-    let dir = word(&choice.dir);
+    let dir = shell_word(&choice.dir);
     if survivors.len() > 1 {
         let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, take this one.");
     }
@@ -63,7 +63,7 @@ pub(super) struct Command<'a> {
 impl Command<'_> {
     /// The command line that recovers `choice`.
     fn of(&self, choice: &Choice) -> String {
-        self.on(&word(&choice.dir)) + &fill_from(choice)
+        self.on(&shell_word(&choice.dir)) + &fill_from(choice)
     }
 
     fn on(&self, dir: &str) -> String {
@@ -73,10 +73,10 @@ impl Command<'_> {
 }
 
 fn fill_from(choice: &Choice) -> String {
-    choice.fill_from.iter().map(|source| format!(" --fill-from {}", word(source))).collect()
+    choice.fill_from.iter().map(|source| format!(" --fill-from {}", shell_word(source))).collect()
 }
 
-fn word(dir: &Path) -> String {
+fn shell_word(dir: &Path) -> String {
     for_a_shell(&dir.display().to_string())
 }
 
@@ -89,7 +89,7 @@ fn who_holds_most(compared: &Comparison) -> String {
     let mut lines: Vec<_> = by_holders.into_iter().collect();
     lines.sort_by_key(|(_, numbers)| numbers[0]);
     let line = |(holders, numbers): (&[PathBuf], Vec<u64>)| {
-        let holders: Vec<_> = holders.iter().map(|dir| word(dir)).collect();
+        let holders: Vec<_> = holders.iter().map(|dir| shell_word(dir)).collect();
         let holders = if holders.is_empty() { "no directory has all".to_owned() } else { holders.join(", ") };
         format!("  {}: {holders}\n", groups(&numbers))
     };
@@ -103,7 +103,7 @@ fn without_best(command: &Command<'_>, choices: &[Choice], running: bool) -> Str
         text += "No directory is recommended: each lacks something that another has.\n";
     }
     for choice in choices {
-        let dir = word(&choice.dir);
+        let dir = shell_word(&choice.dir);
         let _ = match &choice.obstacle {
             Some(obstacle) => writeln!(text, "{dir} cannot be recovered: {obstacle}."),
             None => write!(text, "In a recovery of {dir}{}:\n{}", fill_from(choice), consequences(choice)),

@@ -18,7 +18,7 @@ use crate::database::Database;
 use crate::edges;
 use crate::graph::{Change, DegreeCounts, Direction, Link};
 use crate::http::Client;
-use crate::keeper::{self, Size};
+use crate::reconcile::{self, DatabaseSize};
 use crate::state::{Answer, Request, State};
 
 /// The largest edge list in one request.
@@ -33,8 +33,8 @@ pub type Reached = BTreeMap<Arc<str>, u32>;
 /// How many edges vertices have.
 pub type Degrees = DegreeCounts;
 
-type Failure = (StatusCode, String);
-type Reply<T> = Result<Json<T>, Failure>;
+type ApiError = (StatusCode, String);
+type JsonReply<T> = Result<Json<T>, ApiError>;
 
 /// How a request is to be answered.
 #[derive(Debug, Deserialize)]
@@ -78,11 +78,11 @@ pub(crate) struct Loaded {
     pub(crate) edges: usize,
 }
 
-fn unavailable(reason: String) -> Failure {
+fn unavailable(reason: String) -> ApiError {
     (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> Reply<T> {
+fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> JsonReply<T> {
     match found {
         Ok(Some(found)) => Ok(Json(found)),
         Ok(None) => Err((StatusCode::NOT_FOUND, format!("there is no vertex {vertex:?}"))),
@@ -90,7 +90,7 @@ fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> Reply<T> {
     }
 }
 
-async fn load(Held(database): Held<Database>, text: String) -> Reply<Loaded> {
+async fn load(Held(database): Held<Database>, text: String) -> JsonReply<Loaded> {
     let changes = edges::parse(&text).map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
     let edges = changes.len() / 2;
     database.change(changes).await.map_err(unavailable)?;
@@ -100,22 +100,22 @@ async fn load(Held(database): Held<Database>, text: String) -> Reply<Loaded> {
 async fn neighbours(
     Held(database): Held<Database>,
     InQuery(asked): InQuery<Options>,
-) -> Reply<BTreeSet<Neighbour>> {
+) -> JsonReply<BTreeSet<Neighbour>> {
     found(&asked.vertex, database.neighbours(&asked.vertex, asked.direction, asked.stale).await)
 }
 
-async fn reach(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> Reply<Reached> {
+async fn reach(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> JsonReply<Reached> {
     found(&asked.vertex, database.reach(&asked.vertex, asked.hops, asked.direction, asked.stale).await)
 }
 
-async fn degrees(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> Reply<Degrees> {
+async fn degrees(Held(database): Held<Database>, InQuery(asked): InQuery<Options>) -> JsonReply<Degrees> {
     database.degrees(asked.direction, asked.top, asked.stale).await.map(Json).map_err(unavailable)
 }
 
 async fn properties(
     Held(database): Held<Database>,
     InQuery(asked): InQuery<Options>,
-) -> Reply<BTreeMap<String, String>> {
+) -> JsonReply<BTreeMap<String, String>> {
     found(&asked.vertex, database.properties(&asked.vertex, asked.stale).await)
 }
 
@@ -123,7 +123,7 @@ async fn describe(
     Held(database): Held<Database>,
     InQuery(asked): InQuery<Options>,
     Json(properties): Json<BTreeMap<String, String>>,
-) -> Reply<()> {
+) -> JsonReply<()> {
     let change = Change::Properties { vertex: asked.vertex.into(), properties };
     database.change(vec![change]).await.map(Json).map_err(unavailable)
 }
@@ -139,7 +139,7 @@ async fn partitions(Held(database): Held<Database>) -> Json<Vec<PartitionInfo>> 
     Json(places.into_iter().map(info).collect())
 }
 
-async fn rebalance(Held(database): Held<Database>) -> Reply<BTreeMap<u64, Vec<u64>>> {
+async fn rebalance(Held(database): Held<Database>) -> JsonReply<BTreeMap<u64, Vec<u64>>> {
     database.rebalance().await.map(|plan| Json(plan.placement())).map_err(unavailable)
 }
 
@@ -148,7 +148,7 @@ async fn of_partition(
     Held(database): Held<Database>,
     InPath(partition): InPath<u64>,
     Json(request): Json<Request>,
-) -> Reply<Answer> {
+) -> JsonReply<Answer> {
     database.answer(partition, request).await.map(Json).map_err(unavailable)
 }
 
@@ -156,7 +156,7 @@ async fn of_partition(
 async fn with_whole_body(
     Held(node): Held<Node<State>>,
     request: http::Request<Body>,
-) -> Result<http::Request<Body>, Failure> {
+) -> Result<http::Request<Body>, ApiError> {
     let (head, body) = request.into_parts();
     match node.raft_node().read_body(body, MAX_LOAD_BYTES as u64).await {
         Ok(body) => Ok(http::Request::from_parts(head, body.into())),
@@ -229,7 +229,7 @@ pub(crate) async fn serve_guarded(
         node = node.listen(listen);
     }
     let node = node.start().await?;
-    tokio::spawn(keeper::keep(node.clone(), Size { partitions, replicas }));
+    tokio::spawn(reconcile::run(node.clone(), DatabaseSize { partitions, replicas }));
     Ok(Served(node))
 }
 

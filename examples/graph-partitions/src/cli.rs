@@ -63,14 +63,14 @@ enum Task {
         #[command(flatten)]
         limit: InputLimit,
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: ClientOptions,
     },
     /// Prints the edges of a vertex
     Neighbours {
         /// The vertex
         vertex: String,
         #[command(flatten)]
-        how: How,
+        query_options: QueryOptions,
     },
     /// Prints the vertices that can be reached, with the number of steps
     Reach {
@@ -79,7 +79,7 @@ enum Task {
         /// The most steps
         hops: u32,
         #[command(flatten)]
-        how: How,
+        query_options: QueryOptions,
     },
     /// Prints how many vertices have how many edges, and those with most
     Degrees {
@@ -87,17 +87,17 @@ enum Task {
         #[arg(long, default_value_t = 10)]
         top: usize,
         #[command(flatten)]
-        how: How,
+        query_options: QueryOptions,
     },
     /// Prints where the partitions are
     Partitions {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: ClientOptions,
     },
     /// Distributes the partitions over the nodes that there are now
     Rebalance {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: ClientOptions,
     },
     /// Compares the answers with those of a plain graph in memory, for the edges in a file
     Compare {
@@ -109,7 +109,7 @@ enum Task {
         #[command(flatten)]
         limit: InputLimit,
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: ClientOptions,
     },
     /// Turns what `apt-cache dumpavail` prints into an edge list, from standard input to standard output
     Packages {
@@ -119,7 +119,7 @@ enum Task {
 }
 
 #[derive(clap::Args)]
-struct Nodes {
+struct ClientOptions {
     /// Addresses of nodes, as `HOST:PORT` or `https://HOST:PORT`; the first one that answers is enough
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7501,127.0.0.1:7502,127.0.0.1:7503")]
     nodes: Vec<String>,
@@ -131,9 +131,9 @@ struct Nodes {
 }
 
 #[derive(clap::Args)]
-struct How {
+struct QueryOptions {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClientOptions,
     /// Follows edges from their end to their beginning
     #[arg(long)]
     backwards: bool,
@@ -142,13 +142,13 @@ struct How {
     stale: bool,
 }
 
-impl How {
+impl QueryOptions {
     fn query(&self) -> String {
         format!("direction={}&stale={}", if self.backwards { "in" } else { "out" }, self.stale)
     }
 }
 
-impl Nodes {
+impl ClientOptions {
     fn client(&self) -> Result<&Client, String> {
         if let Some(client) = self.client.get() {
             return Ok(client);
@@ -228,20 +228,21 @@ async fn run(task: Task) -> Result<(), String> {
             println!("{edges} edges");
             Ok(())
         }
-        Task::Neighbours { vertex, how } => {
-            let path = format!("neighbours?vertex={}&{}", in_query(&vertex), how.query());
-            let found: BTreeSet<Neighbour> = how.nodes.get(&path).await?;
+        Task::Neighbours { vertex, query_options } => {
+            let path = format!("neighbours?vertex={}&{}", in_query(&vertex), query_options.query());
+            let found: BTreeSet<Neighbour> = query_options.nodes.get(&path).await?;
             found.iter().for_each(|link| println!("{}\t{}", link.vertex, link.label));
             Ok(())
         }
-        Task::Reach { vertex, hops, how } => {
-            let path = format!("reach?vertex={}&hops={hops}&{}", in_query(&vertex), how.query());
-            let reached: Reached = how.nodes.get(&path).await?;
+        Task::Reach { vertex, hops, query_options } => {
+            let path = format!("reach?vertex={}&hops={hops}&{}", in_query(&vertex), query_options.query());
+            let reached: Reached = query_options.nodes.get(&path).await?;
             reached.iter().for_each(|(vertex, hops)| println!("{hops}\t{vertex}"));
             Ok(())
         }
-        Task::Degrees { top, how } => {
-            let found: Degrees = how.nodes.get(&format!("degrees?top={top}&{}", how.query())).await?;
+        Task::Degrees { top, query_options } => {
+            let found: Degrees =
+                query_options.nodes.get(&format!("degrees?top={top}&{}", query_options.query())).await?;
             println!("edges\tvertices");
             found.counts.iter().for_each(|(degree, count)| println!("{degree}\t{count}"));
             found.top.iter().for_each(|(degree, vertex)| println!("{vertex} has {degree}"));
@@ -273,7 +274,7 @@ async fn run(task: Task) -> Result<(), String> {
 }
 
 /// Asks for the edges of some vertices, evenly chosen, for what they reach, and for all degrees.
-async fn compare(text: &str, vertices: usize, nodes: &Nodes) -> Result<(), String> {
+async fn compare(text: &str, vertices: usize, nodes: &ClientOptions) -> Result<(), String> {
     let (mut plain, mut names) = (Graph::default(), BTreeSet::new());
     for change in edges::parse(text)? {
         plain.apply(&change);

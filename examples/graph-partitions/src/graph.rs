@@ -96,10 +96,10 @@ impl DegreeCounts {
             *self.counts.entry(degree).or_default() += count;
         }
         self.top.extend(other.top);
-        self.keep(top);
+        self.truncate_top(top);
     }
 
-    fn keep(&mut self, top: usize) {
+    fn truncate_top(&mut self, top: usize) {
         self.top.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
         self.top.truncate(top);
     }
@@ -164,10 +164,10 @@ impl Graph {
             *found.counts.entry(degree).or_default() += 1;
             found.top.push((degree, name.clone()));
             if found.top.len() > 2 * top + 1_000 {
-                found.keep(top);
+                found.truncate_top(top);
             }
         }
-        found.keep(top);
+        found.truncate_top(top);
         found
     }
 }

@@ -4,7 +4,7 @@
 //! - `graph`: the vertices and edges of one partition.
 //! - `plan`: which node has which partition. The node's own group, of which every node is a member, keeps it.
 //! - `state`: both as the application that every group runs.
-//! - `keeper`: makes a node join and leave partitions as the plan says.
+//! - `reconcile`: makes a node join and leave partitions as the plan says.
 //! - `database`: finds the partition of a vertex, on this node or on another one, and walks over several partitions.
 //! - `api`: the HTTP interface. `http`: its client. `edges`: the format of edge lists.
 //! - `cli`: the program's command line.
@@ -18,8 +18,8 @@ mod database;
 pub mod edges;
 pub mod graph;
 mod http;
-mod keeper;
 pub mod plan;
+mod reconcile;
 mod state;
 
 pub use api::{Degrees, Neighbour, Reached, Served, serve};

@@ -31,7 +31,7 @@ pub enum Stage {
     Planned,
     /// The group exists. From now on it is only joined: a node that has lost its disk must not create it again.
     Created,
-    /// Once, all planned nodes were voters. Only from then on, the partition takes data.
+    /// All planned nodes have been voters at some time. The partition accepts data only from then on.
     Complete,
 }
 

@@ -17,15 +17,15 @@ use crate::store::{Command, Store};
 const MAX_BODY_BYTES: u64 = 2 << 20;
 
 /// An error for the client: a status and a message.
-pub(crate) struct Failure(StatusCode, pub(crate) String);
+pub(crate) struct ApiError(StatusCode, pub(crate) String);
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         (self.0, self.1 + "\n").into_response()
     }
 }
 
-impl From<WriteError> for Failure {
+impl From<WriteError> for ApiError {
     fn from(error: WriteError) -> Self {
         let status = match error.code().effect() {
             Effect::NotTaken | Effect::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
@@ -36,7 +36,7 @@ impl From<WriteError> for Failure {
     }
 }
 
-impl From<ReadError> for Failure {
+impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let words = match error {
             ReadError::NotConfirmed { reason, .. } => {
@@ -53,8 +53,8 @@ impl From<ReadError> for Failure {
     }
 }
 
-fn bad_request(sentence: String) -> Failure {
-    Failure(StatusCode::BAD_REQUEST, sentence)
+fn bad_request(sentence: String) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, sentence)
 }
 
 /// Every path is a key, so requests are routed only by their method.
@@ -71,13 +71,13 @@ async fn answer(
 ) -> Response {
     let body = match node.raft_node().read_body(body, MAX_BODY_BYTES).await {
         Ok(body) => body,
-        Err(error) => return Failure(error.status(), error.to_string()).into_response(),
+        Err(error) => return ApiError(error.status(), error.to_string()).into_response(),
     };
     let answered = match method {
         // This program has no pages. A browser sends the `POST` of any other page without asking, and every method
         // of a page whose name now points to this node (DNS rebinding).
         Method::PUT | Method::POST | Method::DELETE if headers.contains_key(ORIGIN) => {
-            Err(Failure(StatusCode::FORBIDDEN, "a web page may change nothing here".to_owned()))
+            Err(ApiError(StatusCode::FORBIDDEN, "a web page may change nothing here".to_owned()))
         }
         Method::PUT => put(&node, &uri, body).await,
         Method::GET => get(&node, &uri).await,
@@ -92,21 +92,21 @@ async fn answer(
     answered.unwrap_or_else(IntoResponse::into_response)
 }
 
-fn done() -> Result<Response, Failure> {
+fn done() -> Result<Response, ApiError> {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn put(node: &Node<Store>, uri: &Uri, value: Bytes) -> Result<Response, Failure> {
+async fn put(node: &Node<Store>, uri: &Uri, value: Bytes) -> Result<Response, ApiError> {
     node.write(Command::Put { key: key_of(uri), value }).await?;
     done()
 }
 
-async fn get(node: &Node<Store>, uri: &Uri) -> Result<Response, Failure> {
+async fn get(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     let consistency = consistency_of(uri)?;
     let key = key_of(uri);
     match node.read(key.clone(), consistency).await? {
         Some(value) => Ok(value.into_response()),
-        None => Err(Failure(StatusCode::NOT_FOUND, format!("there is no {key}"))),
+        None => Err(ApiError(StatusCode::NOT_FOUND, format!("there is no {key}"))),
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn key_of(uri: &Uri) -> String {
 }
 
 /// How fresh a read must be.
-pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, Failure> {
+pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, ApiError> {
     match asked_consistency(uri) {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
@@ -136,7 +136,7 @@ pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, Failure> {
 }
 
 /// Announces a node, so that it is admitted when it asks to join. If it is a member already, it stays one.
-async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, Failure> {
+async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, ApiError> {
     let (id, address) = announced(uri, body)?;
     // After this read, the node knows every membership change that was finished before.
     node.read(String::new(), Consistency::Linearizable).await?;
@@ -147,7 +147,7 @@ async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, Fai
     };
     match member {
         Some(known) if known == address => done(),
-        Some(known) => Err(Failure(
+        Some(known) => Err(ApiError(
             StatusCode::CONFLICT,
             format!("node {id} is a member at http://{known}: DELETE /{id} first"),
         )),
@@ -159,7 +159,7 @@ async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, Fai
 }
 
 /// The node that is announced, and its address.
-pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), Failure> {
+pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), ApiError> {
     let id = id_of(uri)?;
     let url =
         std::str::from_utf8(body).map_err(|error| bad_request(format!("the body is no URL: {error}")))?;
@@ -167,7 +167,7 @@ pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), Failure
 }
 
 /// Removes a member. Succeeds too if the node is no member.
-async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, Failure> {
+async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
     let id = id_of(uri)?;
     // Withdraw its announcement first. Otherwise it could join again at once.
     node.write(Command::Withdraw { id }).await?;
@@ -175,7 +175,7 @@ async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, Failure> {
     done()
 }
 
-fn id_of(uri: &Uri) -> Result<u64, Failure> {
+fn id_of(uri: &Uri) -> Result<u64, ApiError> {
     match uri.path().trim_start_matches('/').parse() {
         Ok(id) if id > 0 => Ok(id),
         _ => Err(bad_request(format!(

@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     let violations = u64::from(failure.is_some());
     println!("{}", sums.line(violations));
     if let Some(failure) = failure {
-        tell(&arguments, &faults, failure);
+        print_failure(&arguments, &faults, failure);
         return ExitCode::FAILURE;
     }
     if sums.steps >= DEMANDING_STEPS && faults == Chosen::All && !arguments.groups {
@@ -93,7 +93,7 @@ fn options(arguments: &Arguments, seed: u64, faults: &Chosen) -> Options {
 }
 
 /// A seed and how its run ended.
-type Ran = (u64, Result<Report, Box<Failure>>);
+type SeedResult = (u64, Result<Report, Box<Failure>>);
 
 /// Runs every seed, or as many as come before the first that fails; their reports in order.
 fn run_all(arguments: &Arguments, faults: &Chosen) -> (Vec<Report>, Option<Box<Failure>>) {
@@ -101,7 +101,7 @@ fn run_all(arguments: &Arguments, faults: &Chosen) -> (Vec<Report>, Option<Box<F
     let next = AtomicU64::new(seeds.start);
     let done = AtomicU64::new(0);
     let over = AtomicBool::new(false);
-    let reports: Mutex<Vec<Ran>> = Mutex::default();
+    let reports: Mutex<Vec<SeedResult>> = Mutex::default();
     let shows = std::io::stderr().is_terminal();
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads.max(1) {
@@ -192,7 +192,7 @@ impl Sums {
 }
 
 /// Says what failed, how to repeat it, and what came before.
-fn tell(arguments: &Arguments, faults: &Chosen, failure: Box<Failure>) {
+fn print_failure(arguments: &Arguments, faults: &Chosen, failure: Box<Failure>) {
     let options = options(arguments, failure.seed, faults);
     eprintln!("BROKEN: {} (seed {}, step {})", failure.what, failure.seed, failure.step);
     let (options, failure) = if arguments.no_shrink || arguments.groups || arguments.twice {

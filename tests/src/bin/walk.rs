@@ -37,7 +37,7 @@ async fn main() -> ExitCode {
     // Dropping the walk ends all its processes, also after an interrupt.
     let outcome = tokio::select! {
         biased;
-        () = told_to_end() => Err("interrupted".into()),
+        () = termination_signal() => Err("interrupted".into()),
         outcome = walk(&arguments) => outcome,
     };
     match outcome {
@@ -49,7 +49,7 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn told_to_end() {
+async fn termination_signal() {
     let (Ok(mut interrupt), Ok(mut terminate)) =
         (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
@@ -70,9 +70,9 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     }
     .join(UNOPTIMIZED);
     let begun = Instant::now();
-    let ground = Ground::new(&target, arguments.keep)?;
-    ground.compile_fast()?;
-    let clone = ground.path.join("openraft");
+    let scratch = ScratchDir::new(&target, arguments.keep)?;
+    scratch.compile_fast()?;
+    let clone = scratch.path.join("openraft");
     git(&checkout, &["clone", "--quiet", &checkout.display().to_string(), &clone.display().to_string()])?;
     println!("walk: a fresh clone in {} after {:.1} s", clone.display(), begun.elapsed().as_secs_f64());
     let changed = git(&checkout, &["status", "--porcelain", "--untracked-files=no"])?;
@@ -87,7 +87,7 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         _ => None,
     });
     // The clone's own crates are compiled again; what they depend on is shared with earlier walks.
-    let mut walker = Walker::new(&ground.path, &clone, manifest, Some(clone.join("Cargo.lock")))
+    let mut walker = Walker::new(&scratch.path, &clone, manifest, Some(clone.join("Cargo.lock")))
         .with_variable("CARGO_TARGET_DIR", &target);
     for page in pages::WALKED {
         if !arguments.pages.is_empty() && !arguments.pages.iter().any(|wanted| wanted == page) {
@@ -120,12 +120,12 @@ codegen-units = 4
 
 /// The walk's temporary directory. Its name is always the same, so that the target directory does not grow with each
 /// walk.
-struct Ground {
+struct ScratchDir {
     path: PathBuf,
     keep: bool,
 }
 
-impl Ground {
+impl ScratchDir {
     fn new(target: &Path, keep: bool) -> Result<Self, Box<dyn Error>> {
         let name: String = target.display().to_string().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         let path = std::env::temp_dir().join(format!("walk{name}"));
@@ -146,7 +146,7 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if self.keep {
             println!("walk: kept {}", self.path.display());

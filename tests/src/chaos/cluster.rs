@@ -244,7 +244,7 @@ impl Cluster {
     }
 
     /// SIGCONT.
-    pub(super) fn go_on(&self, id: u64) -> Result<(), String> {
+    pub(super) fn resume(&self, id: u64) -> Result<(), String> {
         self.signal(id, "CONT")
     }
 
@@ -307,7 +307,7 @@ impl Cluster {
                 node.child = None;
                 let (may_end, joining) = (node.may_end, node.joining);
                 drop(node);
-                let what = format!("node {id} ended by itself with {status}: {}", self.last_words(id));
+                let what = format!("node {id} ended by itself with {status}: {}", self.last_log_line(id));
                 match (may_end, joining) {
                     (false, _) => self.defect(what),
                     (true, true) => self.remarks.lock().push(format!("while it joined, {what}")),
@@ -329,7 +329,7 @@ impl Cluster {
     /// If it runs on.
     pub(crate) fn refused(&self, id: u64, patience: Duration) -> Result<String, String> {
         self.node(id).may_end = true;
-        let ended = poll_within(patience, || (!self.runs(id)).then(|| self.last_words(id)));
+        let ended = poll_within(patience, || (!self.runs(id)).then(|| self.last_log_line(id)));
         ended.ok_or_else(|| format!("node {id} runs, though it must not"))
     }
 
@@ -351,7 +351,7 @@ impl Cluster {
         self.node(id).expected_words.clone()
     }
 
-    fn last_words(&self, id: u64) -> String {
+    fn last_log_line(&self, id: u64) -> String {
         let log = std::fs::read(self.log_path(id)).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         log.lines().last().unwrap_or("its log is empty").to_owned()

@@ -238,7 +238,7 @@ impl<'a> Inflictor<'a> {
             Kind::Pause => {
                 plan.nodes.iter().try_for_each(|id| cluster.pause(*id))?;
                 dwell();
-                plan.nodes.iter().try_for_each(|id| cluster.go_on(*id))?;
+                plan.nodes.iter().try_for_each(|id| cluster.resume(*id))?;
                 Ok("")
             }
             Kind::CutNode | Kind::CutOneWay | Kind::CutLink | Kind::Split => {

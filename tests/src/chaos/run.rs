@@ -19,7 +19,7 @@ use crate::history::{self, Operation, Outcome};
 use crate::may_leave_out;
 
 /// Nodes that may join besides those that form the cluster.
-pub const STRANGERS: u64 = 2;
+pub const JOINERS: u64 = 2;
 
 /// How long the members may take to serve after everything is healed, and the cluster to form. Much longer than it
 /// takes, because the machine may be busy: only a defect reaches it.
@@ -64,7 +64,7 @@ pub struct Report {
 }
 
 /// What was seen of a cluster under load, on the clock of the histories.
-struct Seen {
+struct Observations {
     begin_ns: u64,
     operations: Vec<Operation>,
     windows: Vec<Window>,
@@ -122,14 +122,14 @@ pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, Stri
     let operations = verdict::read_histories(&histories?)?;
     let until_ns = begin_ns + settings.seconds * 1_000_000_000;
     let windows = windows::windows(windows::written(&operations), begin_ns, until_ns);
-    let mut seen = Seen { begin_ns, operations, windows, faults, notes };
+    let mut seen = Observations { begin_ns, operations, windows, faults, notes };
     seen.missing(&required).into_iter().for_each(|what| cluster.defect(what));
     let judged = judge(&cluster, &serving, &mut seen.operations, &settings.dir);
     seen.notes.extend(cluster.take_remarks());
     Ok(report(text, settings, &cluster, &seen, &judged, begun.elapsed().as_secs()))
 }
 
-impl Seen {
+impl Observations {
     /// Describes outages that no fault explains, and required faults that were not injected.
     fn missing(&self, required: &[Kind]) -> Vec<String> {
         let outage = |window: &Window| {
@@ -156,7 +156,7 @@ impl Seen {
 
 /// Creates network, disks and nodes, but starts none. Adds to `text` which faults this machine does not support.
 fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
-    let total = settings.nodes + STRANGERS;
+    let total = settings.nodes + JOINERS;
     let made = if settings.loopback { Err("as was asked".to_owned()) } else { Network::namespaces(total) };
     let network = match made {
         Ok(network) => {
@@ -192,7 +192,7 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     let options = elections.into_iter().chain(storage).map(str::to_owned).collect();
     let _ = writeln!(
         text,
-        "chaos: seed {}, {} s, {} nodes and {STRANGERS} that may join, {} clients, data in {}",
+        "chaos: seed {}, {} s, {} nodes and {JOINERS} that may join, {} clients, data in {}",
         settings.seed,
         settings.seconds,
         settings.nodes,
@@ -211,7 +211,7 @@ fn kinds_here(cluster: &Cluster) -> Vec<(Kind, u32)> {
 }
 
 /// The defects that were found, and the verdict on the history.
-pub(crate) struct Judged {
+pub(crate) struct Judgement {
     pub(crate) defects: Vec<String>,
     pub(crate) history: String,
     pub(crate) verdict: &'static str,
@@ -223,7 +223,7 @@ pub(crate) fn judge(
     serving: &BTreeSet<u64>,
     operations: &mut Vec<Operation>,
     dir: &Path,
-) -> Judged {
+) -> Judgement {
     let mut finals = Vec::new();
     for id in serving {
         match verdict::final_reads(cluster, *id, operations, dir) {
@@ -250,18 +250,18 @@ pub(crate) fn judge(
         Err(violation) => (violation.to_string(), "violation"),
     };
     let verdict = if verdict == "linearizable" && !defects.is_empty() { "defects" } else { verdict };
-    Judged { defects, history, verdict }
+    Judgement { defects, history, verdict }
 }
 
 fn report(
     mut text: String,
     settings: &Settings,
     cluster: &Cluster,
-    seen: &Seen,
-    judged: &Judged,
+    seen: &Observations,
+    judged: &Judgement,
     took_s: u64,
 ) -> Report {
-    let Seen { operations, windows, faults, notes, .. } = seen;
+    let Observations { operations, windows, faults, notes, .. } = seen;
     let count = |outcome| operations.iter().filter(|operation| operation.outcome == outcome).count();
     let (ok, fail, unknown) = (count(Outcome::Ok), count(Outcome::Fail), count(Outcome::Unknown));
     let longest = windows.iter().map(Window::ms).max().unwrap_or_default();
@@ -323,7 +323,7 @@ mod tests {
             healed_ns: 12 * second,
             end_ns: 13 * second,
         };
-        let mut seen = Seen {
+        let mut seen = Observations {
             begin_ns: 0,
             operations: Vec::new(),
             windows: windows::windows(vec![9 * second, 40 * second], 0, 60 * second),

@@ -18,8 +18,8 @@ impl Upgrade<'_> {
     /// Upgrades a cluster that has a token, and requires it once that is possible.
     pub(super) fn with_token(&mut self) -> Result<(), String> {
         let (from, to) = (&self.settings.from, &self.settings.to);
-        let options = self.nodes_get(&[OLD])?;
-        self.clients_get(from, OLD)?;
+        let options = self.give_nodes_tokens(&[OLD])?;
+        self.give_clients_token(from, OLD)?;
         self.begin(from, &options)?;
         for id in 1..=NODES {
             self.step("upgrade", id, to, &options)?;
@@ -27,11 +27,11 @@ impl Upgrade<'_> {
             // The leader may run either release.
             self.requiring_is_refused(words);
             self.under_load("new leader", id, self.step_seconds(), |run| {
-                run.say(&["transfer-leader", "--to", &id.to_string()])
+                run.run_and_print(&["transfer-leader", "--to", &id.to_string()])
             })?;
             self.requiring_is_refused(words);
         }
-        self.under_load("raise", 0, self.step_seconds(), |run| run.say(&["raise-version"]))?;
+        self.under_load("raise", 0, self.step_seconds(), |run| run.run_and_print(&["raise-version"]))?;
         self.require(&options)
     }
 
@@ -42,7 +42,7 @@ impl Upgrade<'_> {
         self.clients_use_tls(from, true);
         self.begin(from, &options)?;
         self.phase("upgrade", to, &options)?;
-        self.under_load("raise", 0, self.step_seconds(), |run| run.say(&["raise-version"]))?;
+        self.under_load("raise", 0, self.step_seconds(), |run| run.run_and_print(&["raise-version"]))?;
         self.plain_text_is_refused();
         Ok(())
     }
@@ -50,9 +50,9 @@ impl Upgrade<'_> {
     /// Gives a token to an open cluster, requires it, and takes that back.
     pub(super) fn first_token(&mut self) -> Result<(), String> {
         let to = &self.settings.to;
-        self.clients_get(to, OLD)?;
+        self.give_clients_token(to, OLD)?;
         self.begin(to, &[])?;
-        let options = self.nodes_get(&[OLD])?;
+        let options = self.give_nodes_tokens(&[OLD])?;
         let mut open: Vec<u64> = (1..=NODES).collect();
         while !open.is_empty() {
             self.requiring_is_refused("it has no token");
@@ -62,7 +62,7 @@ impl Upgrade<'_> {
         }
         self.require(&options)?;
         self.under_load("taken back", 0, self.step_seconds(), |run| {
-            run.say(&["require-token", "--off"])?;
+            run.run_and_print(&["require-token", "--off"])?;
             run.wait_until_all_have_logged("other nodes no longer need the token", 1)
         })
     }
@@ -70,43 +70,43 @@ impl Upgrade<'_> {
     /// Changes the token of a cluster that requires it, without a restart.
     pub(super) fn token_change(&mut self) -> Result<(), String> {
         let to = &self.settings.to;
-        let options = self.nodes_get(&[OLD])?;
-        self.clients_get(to, OLD)?;
+        let options = self.give_nodes_tokens(&[OLD])?;
+        self.give_clients_token(to, OLD)?;
         self.begin(to, &options)?;
         let steps: [(&str, &[&str]); 3] =
             [("accept both", &[OLD, NEW]), ("send the new", &[NEW, OLD]), ("drop the old", &[NEW])];
         for (reloads, (phase, tokens)) in (1..).zip(steps) {
             self.under_load(phase, 0, RELOAD_SECONDS, |run| {
-                run.nodes_get(tokens)?;
+                run.give_nodes_tokens(tokens)?;
                 run.wait_until_all_have_logged(RELOADED, reloads)?;
-                run.say(&["require-token"])
+                run.run_and_print(&["require-token"])
             })?;
-            self.clients_get(to, NEW)?;
+            self.give_clients_token(to, NEW)?;
         }
-        self.clients_get(to, OLD)?;
-        self.is_refused(self.command(&["get", "key", "--timeout-ms", "2000"]), "--token-file");
-        self.clients_get(to, NEW)
+        self.give_clients_token(to, OLD)?;
+        self.expect_refusal(self.command(&["get", "key", "--timeout-ms", "2000"]), "--token-file");
+        self.give_clients_token(to, NEW)
     }
 
     /// Requires the token. Then a member must not start without it, and must serve again with `options`.
     fn require(&mut self, options: &[String]) -> Result<(), String> {
         let to = &self.settings.to;
         self.under_load("require", 0, self.step_seconds(), |run| {
-            run.say(&["require-token"])?;
+            run.run_and_print(&["require-token"])?;
             run.wait_until_all_have_logged("other nodes now need the token", 1)
         })?;
         self.under_load("forgotten", 1, self.step_seconds(), |run| {
             run.cluster.stop(1)?;
             run.cluster.set_program(1, to, Vec::new());
             run.cluster.start(1)?;
-            run.is_refused(Err(run.cluster.refused(1, PATIENCE)?), "the cluster requires a token");
+            run.expect_refusal(Err(run.cluster.refused(1, PATIENCE)?), "the cluster requires a token");
             run.start(1, to, options)
         })
     }
 
     /// Node 1 is asked, because it is the first that knows the command.
     fn requiring_is_refused(&self, words: &str) {
-        self.is_refused(self.command_at(&self.addresses[0], &["require-token"]), words);
+        self.expect_refusal(self.command_at(&self.addresses[0], &["require-token"]), words);
     }
 
     fn wait_until_all_have_logged(&self, words: &str, times: usize) -> Result<(), String> {
@@ -117,12 +117,12 @@ impl Upgrade<'_> {
     }
 
     /// Writes the file that all nodes share, and returns the options that name it.
-    fn nodes_get(&self, tokens: &[&str]) -> Result<Vec<String>, String> {
+    fn give_nodes_tokens(&self, tokens: &[&str]) -> Result<Vec<String>, String> {
         Ok(vec!["--token-file".to_owned(), self.write("nodes.token", tokens)?.display().to_string()])
     }
 
     /// From now on, clients and administrator run `program` and send `token`.
-    fn clients_get(&mut self, program: &Path, token: &str) -> Result<(), String> {
+    fn give_clients_token(&mut self, program: &Path, token: &str) -> Result<(), String> {
         let file = self.write("clients.token", &[token])?;
         self.cluster.set_client(program, [("RAFT_KV_TOKEN_FILE", file)].into());
         Ok(())

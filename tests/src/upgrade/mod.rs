@@ -241,12 +241,12 @@ impl Upgrade<'_> {
     }
 
     /// Runs a command that must succeed, and prints what it says.
-    fn say(&self, arguments: &[&str]) -> Result<(), String> {
+    fn run_and_print(&self, arguments: &[&str]) -> Result<(), String> {
         self.command(arguments).map(|said| println!("{}", said.trim()))
     }
 
     /// Checks that `answer` is a refusal with these `words`.
-    fn is_refused(&self, answer: Result<String, String>, words: &str) {
+    fn expect_refusal(&self, answer: Result<String, String>, words: &str) {
         match answer {
             Err(said) if said.contains(words) => println!("refused: {}", said.trim()),
             answer => self.cluster.defect(format!("no refusal with {words:?} came, but {answer:?}")),
@@ -276,14 +276,14 @@ impl Upgrade<'_> {
     /// says why.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
         let (to, require) = (&self.settings.to, self.tls("require"));
-        self.say(&["raise-version"])?;
+        self.run_and_print(&["raise-version"])?;
         // The next leader uses the additions of the new version.
         self.phase("after the end", to, &require)?;
         self.plain_text_is_refused();
         self.cluster.stop(1)?;
         self.cluster.set_program(1, &self.settings.from, Vec::new());
         self.cluster.start(1)?;
-        self.is_refused(Err(self.cluster.refused(1, PATIENCE)?), "run the newer version");
+        self.expect_refusal(Err(self.cluster.refused(1, PATIENCE)?), "run the newer version");
         self.start(1, to, &require)
     }
 
@@ -291,7 +291,7 @@ impl Upgrade<'_> {
     fn plain_text_is_refused(&self) {
         let mut command = Command::new(&self.settings.to);
         command.args(["get", "key", "--timeout-ms", "2000", "--endpoints", &self.cluster.endpoints()]);
-        self.is_refused(shell::output(&mut command), "it accepts only TLS connections");
+        self.expect_refusal(shell::output(&mut command), "it accepts only TLS connections");
     }
 
     /// Checks the histories, and the present data of every node.

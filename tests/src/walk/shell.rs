@@ -43,14 +43,14 @@ impl Drop for Shell {
 
 /// The environment of the reader's programs.
 #[derive(Clone)]
-pub(super) struct Surroundings {
+pub(super) struct ReaderEnvironment {
     /// The directory for temporary files.
     pub(super) temp: PathBuf,
     /// Variables that the walk sets.
     pub(super) variables: Vec<(String, OsString)>,
 }
 
-impl Surroundings {
+impl ReaderEnvironment {
     /// A command for `sh` in `directory`, without the variables that only the walk's own environment has.
     pub(super) fn sh(&self, directory: &Path) -> Command {
         let mut command = Command::new("sh");
@@ -63,8 +63,8 @@ impl Surroundings {
 
 impl Shell {
     /// Opens it in `directory`; `papers` is a directory that it may use.
-    pub(super) fn open(directory: &Path, papers: &Path, around: &Surroundings) -> io::Result<Self> {
-        let mut command = around.sh(directory);
+    pub(super) fn open(directory: &Path, papers: &Path, environment: &ReaderEnvironment) -> io::Result<Self> {
+        let mut command = environment.sh(directory);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let (Some(group), Some(input), Some(answers)) = (child.id(), child.stdin.take(), child.stdout.take())
         else {

@@ -12,7 +12,7 @@ use tokio::process::{Child, ChildStdin};
 use tokio::sync::Notify;
 
 use super::expect::line_matches;
-use super::shell::Surroundings;
+use super::shell::ReaderEnvironment;
 
 /// How often a group of processes is asked whether it is gone.
 const POLL: Duration = Duration::from_millis(20);
@@ -54,8 +54,12 @@ impl Drop for Terminal {
 
 impl Terminal {
     /// Opens it in `directory` and gives it commands, each of which must succeed before the next.
-    pub(super) fn start(commands: &str, directory: &Path, around: &Surroundings) -> io::Result<Self> {
-        let mut command = around.sh(directory);
+    pub(super) fn start(
+        commands: &str,
+        directory: &Path,
+        environment: &ReaderEnvironment,
+    ) -> io::Result<Self> {
+        let mut command = environment.sh(directory);
         command.args(["-e", "-c", commands]);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

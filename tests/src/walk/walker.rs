@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Failure;
 use super::expect::{any_lines, lines_match};
 use super::page::{Act, Command, Shown, Step};
-use super::shell::{Outcome, Shell, Surroundings};
+use super::shell::{Outcome, ReaderEnvironment, Shell};
 use super::terminal::Terminal;
 
 /// The time limit for a command, or for expected output in a terminal.
@@ -51,7 +51,7 @@ pub struct Tally {
 /// A page while it is walked: its reader's terminals.
 struct Reader<'a> {
     page: &'a str,
-    around: Surroundings,
+    environment: ReaderEnvironment,
     shell: Shell,
     terminals: BTreeMap<String, Terminal>,
     /// The command last given to each terminal.
@@ -87,11 +87,13 @@ impl Walker {
         self.shells += 1;
         let papers = self.ground.join(format!("page-{}", self.shells));
         let temp = papers.join("temporary");
-        let around = Surroundings { temp: temp.clone(), variables: self.variables.clone() };
-        let opened = std::fs::create_dir_all(&temp).and_then(|()| Shell::open(&self.clone, &papers, &around));
+        let environment = ReaderEnvironment { temp: temp.clone(), variables: self.variables.clone() };
+        let opened =
+            std::fs::create_dir_all(&temp).and_then(|()| Shell::open(&self.clone, &papers, &environment));
         let shell = opened
             .map_err(|error| Failure::at(page, 1, "opening a terminal", "a shell", &error.to_string()))?;
-        let mut reader = Reader { page, around, shell, terminals: BTreeMap::new(), running: BTreeMap::new() };
+        let mut reader =
+            Reader { page, environment, shell, terminals: BTreeMap::new(), running: BTreeMap::new() };
         let mut tally = Tally::default();
         for step in steps {
             if let Err(failure) = self.step(&mut reader, step, &mut tally).await {
@@ -128,7 +130,7 @@ impl Walker {
             }
             Step::Act { line, act, terminal } => reader.act(*line, *act, terminal).await,
             Step::NotRun { command, reason } => {
-                tell(reader.page, command.line, &format!("{} (not run here: {reason})", command.text));
+                print_step(reader.page, command.line, &format!("{} (not run here: {reason})", command.text));
                 Ok(())
             }
         }
@@ -145,7 +147,7 @@ impl Walker {
             if let Some(build) = build_of(&command.text) {
                 self.compile(reader, command, &build).await?;
             }
-            tell(reader.page, command.line, &command.text);
+            print_step(reader.page, command.line, &command.text);
             let outcome = reader.shell.run(&command.text, PATIENCE).await;
             let outcome = outcome.map_err(|error| reader.failed(command, "its end", &error.to_string()))?;
             reader.succeeded(command, &outcome)?;
@@ -173,7 +175,7 @@ impl Walker {
         let outcome = reader.shell.run(build, COMPILING).await;
         let took = begun.elapsed();
         self.compiling += took;
-        tell(reader.page, command.line, &format!("{build} ({:.0} s of compiling)", took.as_secs_f64()));
+        print_step(reader.page, command.line, &format!("{build} ({:.0} s of compiling)", took.as_secs_f64()));
         let outcome = outcome.map_err(|error| reader.failed(command, "its end", &error.to_string()))?;
         reader.succeeded(&Command { text: build.to_owned(), ..command.clone() }, &outcome)
     }
@@ -202,8 +204,8 @@ impl Walker {
             }
             before += &format!("{}\n", command.text);
         }
-        tell(reader.page, last.line, &format!("{} (in the terminal {terminal})", last.text));
-        let started = Terminal::start(&before, reader.shell.directory(), &reader.around);
+        print_step(reader.page, last.line, &format!("{} (in the terminal {terminal})", last.text));
+        let started = Terminal::start(&before, reader.shell.directory(), &reader.environment);
         let started =
             started.map_err(|error| reader.failed(last, "a running program", &error.to_string()))?;
         reader.terminals.insert(terminal.to_owned(), started);
@@ -212,7 +214,7 @@ impl Walker {
     }
 
     fn file(&self, reader: &Reader<'_>, line: usize, path: &str, text: &str) -> Result<(), Failure> {
-        tell(reader.page, line, &format!("{path} is written"));
+        print_step(reader.page, line, &format!("{path} is written"));
         let path = reader.shell.directory().join(path);
         let directory = path.parent().unwrap_or(&path);
         let written = std::fs::create_dir_all(directory)
@@ -261,7 +263,7 @@ impl Walker {
         made.map_err(|error| reader.failed(&command, "a package", &error.to_string()))?;
         let in_package = format!("cd '{}'", package.display());
         self.compile(reader, &command, &format!("({in_package}; cargo build)")).await?;
-        tell(reader.page, line, &command.text);
+        print_step(reader.page, line, &command.text);
         let run = format!("({in_package}; TMPDIR='{}' cargo run)", temp.display());
         let outcome = reader.shell.run(&run, PATIENCE).await;
         let outcome = outcome.map_err(|error| reader.failed(&command, "its end", &error.to_string()))?;
@@ -320,7 +322,7 @@ impl Reader<'_> {
                 Failure::at(page, *line, &format!("{command} (in the terminal {name})"), expected, came)
             };
             if let Some(typed) = text.strip_prefix("> ") {
-                tell(page, *line, &format!("{typed} (typed in the terminal {name})"));
+                print_step(page, *line, &format!("{typed} (typed in the terminal {name})"));
                 let done = terminal.type_line(typed).await;
                 done.map_err(|error| {
                     failed("a program that reads", &format!("{error}\n{}", terminal.printed()))
@@ -344,7 +346,7 @@ impl Reader<'_> {
             return Ok(());
         };
         let command = command.map(|command| command.text).unwrap_or_default();
-        tell(page, line, &format!("{act:?} in the terminal {name}"));
+        print_step(page, line, &format!("{act:?} in the terminal {name}"));
         match act {
             Act::Interrupt => terminal.signal("INT"),
             Act::Kill => terminal.signal("KILL"),
@@ -409,6 +411,6 @@ fn free_ports(page: &str, steps: &[Step]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn tell(page: &str, line: usize, what: &str) {
+fn print_step(page: &str, line: usize, what: &str) {
     println!("{page}:{line}: {}", what.replace('\n', " "));
 }

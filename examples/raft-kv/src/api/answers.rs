@@ -15,7 +15,7 @@ use crate::wire::{Consistency, ErrorCode, LEADER_ONLY_HEADER, NO_FORWARD_HEADER,
 use super::errors::ApiError;
 
 /// Refuses a request that needs the leader, if another node leads and the client has asked not to forward it.
-pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> Result<(), ApiError> {
+pub(super) fn refuse_unless_leader(node: &Node<KvState>, headers: &HeaderMap) -> Result<(), ApiError> {
     let (me, leader) = {
         let metrics = node.raft().metrics();
         let metrics = metrics.borrow();
@@ -38,13 +38,13 @@ pub(super) fn here_only_if_leader(node: &Node<KvState>, headers: &HeaderMap) -> 
 }
 
 /// The same for the admin routes that change the cluster.
-pub(super) async fn orders_here_only_if_leader(
+pub(super) async fn refuse_orders_unless_leader(
     State(node): State<Node<KvState>>,
     request: Request,
     next: Next,
 ) -> Response {
     let is_order = request.method() != Method::GET && !SNAPSHOT_PATH.ends_with(request.uri().path());
-    match here_only_if_leader(&node, request.headers()) {
+    match refuse_unless_leader(&node, request.headers()) {
         Err(error) if is_order => error.into_response(),
         _ => next.run(request).await,
     }
@@ -52,7 +52,7 @@ pub(super) async fn orders_here_only_if_leader(
 
 /// Waits until this node's state is as fresh as the client wants. If leases are off, a read by lease costs a round of
 /// messages.
-pub(super) async fn make_fresh(node: &Node<KvState>, wanted: Consistency) -> Result<(), ApiError> {
+pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistency) -> Result<(), ApiError> {
     let wanted = match wanted {
         Consistency::Linearizable | Consistency::Follower => Freshness::Linearizable,
         Consistency::Lease => Freshness::Lease,

@@ -25,14 +25,14 @@ impl ApiError {
 
     /// The key has the version `current`, not `wanted`.
     pub(super) fn version_mismatch(key: &str, wanted: u64, current: u64) -> Self {
-        let (found, wanted) = (spoken(current), spoken(wanted));
+        let (found, wanted) = (describe_version(current), describe_version(wanted));
         let message = format!("the key {key:?} has {found}, not {wanted}; nothing was changed");
         Self(ErrorBody { code: ErrorCode::VersionMismatch, message, leader: None, version: Some(current) })
     }
 }
 
 /// Describes the version of a key for an error message.
-pub(super) fn spoken(version: u64) -> String {
+pub(super) fn describe_version(version: u64) -> String {
     match version {
         NO_VERSION => "no value".to_owned(),
         version => format!("version {version}"),

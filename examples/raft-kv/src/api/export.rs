@@ -16,7 +16,7 @@ use crate::state::KvState;
 use crate::wire::APPLIED_INDEX_HEADER;
 
 use super::ReadQuery;
-use super::answers::make_fresh;
+use super::answers::wait_until_readable;
 use super::errors::ApiError;
 
 /// About how much text is made at a time.
@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Exports the state of *this* node. It first applies everything that the leader had committed when the request came.
 pub(super) async fn export(State(node): State<Node<KvState>>, uri: Uri) -> Result<Response, ApiError> {
-    make_fresh(&node, ReadQuery::of(&uri)?).await?;
+    wait_until_readable(&node, ReadQuery::of(&uri)?).await?;
     let view = node.peek(KvState::clone);
     let headers = [
         (header::CONTENT_TYPE.as_str(), HeaderValue::from_static("text/plain; charset=utf-8")),

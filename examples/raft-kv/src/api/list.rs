@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use crate::state::{KvState, Versioned};
 use crate::wire::{ErrorCode, ListQuery, Listed, MAX_PAGE_BYTES, Page};
 
-use super::answers::make_fresh;
+use super::answers::wait_until_readable;
 use super::errors::ApiError;
 
 /// The bytes of a page's entry, not counting its key and value.
@@ -20,7 +20,7 @@ const ENTRY_BYTES: usize = 64;
 /// A page of the keys that begin with a prefix. Each page shows the state at the time of its own request.
 pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<Json<Page>, ApiError> {
     let query = query_of(&uri)?;
-    make_fresh(&node, query.consistency).await?;
+    wait_until_readable(&node, query.consistency).await?;
     // No command is applied during `peek`. So only references to the values are taken here, and they are encoded
     // afterwards.
     let (found, more) = node.peek(|state| page(state, &query));

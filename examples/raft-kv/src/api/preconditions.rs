@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use crate::state::NO_VERSION;
 use crate::wire::ErrorCode;
 
-use super::errors::{ApiError, spoken};
+use super::errors::{ApiError, describe_version};
 
 /// Which versions a header names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Preconditions {
 }
 
 fn failed(key: &str, version: u64, why: &str) -> ApiError {
-    let message = format!("the key {key:?} has {}, and {why}", spoken(version));
+    let message = format!("the key {key:?} has {}, and {why}", describe_version(version));
     let mut error = ApiError::new(ErrorCode::PreconditionFailed, message);
     error.0.version = Some(version);
     error

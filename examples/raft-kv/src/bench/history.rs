@@ -63,7 +63,7 @@ fn nanos(duration: std::time::Duration) -> u64 {
 
 /// What is known of an operation before it ends.
 #[derive(Clone, Debug)]
-pub(super) struct Begun {
+pub(super) struct Invocation {
     pub(super) client: usize,
     pub(super) op: Op,
     pub(super) key: String,
@@ -103,7 +103,7 @@ impl History {
 
     /// Writes the operation that has just ended at `return_ns`. `read`: what a get found, or what a cas found in the
     /// place of what it expected, if that is known.
-    pub(super) fn add(&self, begun: &Begun, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
+    pub(super) fn add(&self, begun: &Invocation, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
         let (name, answered) = match outcome {
             Outcome::Written { .. } | Outcome::Found { .. } | Outcome::Absent => ("ok", true),
             Outcome::OtherVersion { .. } | Outcome::Failed { .. } => ("fail", true),
@@ -178,7 +178,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
         let history = History::create(&path).unwrap();
-        let begun = |op, value: Option<&str>, expect: Option<&str>| Begun {
+        let begun = |op, value: Option<&str>, expect: Option<&str>| Invocation {
             client: 3,
             op,
             key: "k".to_owned(),
@@ -213,7 +213,7 @@ mod tests {
         history.flush();
         history.check().unwrap();
         let begun =
-            Begun { client: 0, op: Op::Get, key: "k".to_owned(), value: None, expect: None, call_ns: 0 };
+            Invocation { client: 0, op: Op::Get, key: "k".to_owned(), value: None, expect: None, call_ns: 0 };
         history.add(&begun, &Outcome::Absent, 1, None);
         history.flush();
         let Err(Failure::Error(message)) = history.check() else { panic!("it was written") };

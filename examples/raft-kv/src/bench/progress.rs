@@ -22,7 +22,7 @@ pub(super) async fn show(load: &Load, seconds: u64) {
         if terminal {
             let (answered, (errors, unknown)) = {
                 let stats = load.stats();
-                (stats.answered(), stats.troubles())
+                (stats.answered(), stats.errors_and_unknowns())
             };
             let now = Instant::now();
             let since = now.saturating_duration_since(before.0).as_secs_f64().max(0.001);

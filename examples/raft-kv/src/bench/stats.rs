@@ -13,7 +13,7 @@ use super::outcome::Outcome;
 
 /// Counts and times, for each kind of operation.
 pub(super) struct Stats {
-    kinds: [Kind; Op::ALL.len()],
+    kinds: [OpStats; Op::ALL.len()],
     started: Instant,
     /// Until when operations count for the rate.
     end: Instant,
@@ -25,7 +25,7 @@ pub(super) struct Stats {
     last_unknown: Option<String>,
 }
 
-struct Kind {
+struct OpStats {
     /// The latencies of answered operations, in microseconds.
     latency_us: Histogram<u64>,
     ok: u64,
@@ -34,7 +34,7 @@ struct Kind {
     unknown: u64,
 }
 
-impl Kind {
+impl OpStats {
     fn new() -> Self {
         // Up to an hour, with three significant digits.
         let latency_us = Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("these bounds are in order");
@@ -54,7 +54,7 @@ impl Stats {
     /// Counts from `started` on. Only operations that are answered before `end` count for the rate.
     pub(super) fn new(started: Instant, end: Instant) -> Self {
         Self {
-            kinds: Op::ALL.map(|_| Kind::new()),
+            kinds: Op::ALL.map(|_| OpStats::new()),
             started,
             end,
             in_time: 0,
@@ -91,10 +91,11 @@ impl Stats {
 
     /// What is known at `now`.
     pub(super) fn report(&self, options: &BenchOptions, seed: u64, now: Instant) -> Report {
-        let mut all = Kind::new();
+        let mut all = OpStats::new();
         self.kinds.iter().for_each(|kind| all.add(kind));
         let begun = self.end.min(now).saturating_duration_since(self.started);
-        let by_op = Op::ALL.map(|op| Named { op: op.name(), figures: Figures::of(&self.kinds[op as usize]) });
+        let by_op =
+            Op::ALL.map(|op| OpFigures { op: op.name(), figures: Figures::of(&self.kinds[op as usize]) });
         Report {
             seconds: begun.as_secs_f64(),
             clients: options.clients,
@@ -117,7 +118,7 @@ impl Stats {
     }
 
     /// How many were refused for certain, and how many have an unknown outcome.
-    pub(super) fn troubles(&self) -> (u64, u64) {
+    pub(super) fn errors_and_unknowns(&self) -> (u64, u64) {
         self.kinds
             .iter()
             .fold((0, 0), |(errors, unknown), kind| (errors + kind.errors, unknown + kind.unknown))
@@ -140,7 +141,7 @@ pub(super) struct Report {
     total: Figures,
     /// The longest time between two answers.
     longest_gap_ms: u64,
-    by_op: Vec<Named>,
+    by_op: Vec<OpFigures>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -148,7 +149,7 @@ pub(super) struct Report {
 }
 
 #[derive(Serialize)]
-struct Named {
+struct OpFigures {
     op: &'static str,
     #[serde(flatten)]
     figures: Figures,
@@ -172,7 +173,7 @@ struct Figures {
 }
 
 impl Figures {
-    fn of(kind: &Kind) -> Self {
+    fn of(kind: &OpStats) -> Self {
         let at = |quantile| kind.latency_us.value_at_quantile(quantile).min(kind.latency_us.max());
         Self {
             ok: kind.ok,
@@ -218,7 +219,7 @@ impl Report {
             self.ops_per_s, self.seconds, self.clients, self.value_size, self.keys, self.mix, self.seed
         );
         let _ = writeln!(out, "{:<7} {}", "all", self.total.line());
-        for Named { op, figures } in &self.by_op {
+        for OpFigures { op, figures } in &self.by_op {
             let _ = writeln!(out, "{op:<7} {}", figures.line());
         }
         let gap = Duration::from_millis(self.longest_gap_ms);
@@ -257,7 +258,7 @@ mod tests {
         stats.add(Op::Put, Outcome::Failed { reason: "no leader".to_owned() }, ms(900), at(1_950));
         stats.add(Op::Put, Outcome::Unknown { reason: "went away".to_owned() }, ms(900), at(1_960));
         stats.add(Op::Put, written, ms(30), at(2_100));
-        assert_eq!((stats.answered(), stats.troubles()), (3, (1, 1)));
+        assert_eq!((stats.answered(), stats.errors_and_unknowns()), (3, (1, 1)));
 
         let report = stats.report(&options, 7, at(3_000));
         let json = serde_json::to_value(&report).unwrap();

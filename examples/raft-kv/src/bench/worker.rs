@@ -14,7 +14,7 @@ use crate::http::Call;
 use crate::state::NO_VERSION;
 use crate::wire::{self, Consistency};
 
-use super::history::{self, Begun, Clock, History};
+use super::history::{self, Clock, History, Invocation};
 use super::mix::{Mix, Op};
 use super::outcome::{self, Outcome};
 use super::stats::Stats;
@@ -44,12 +44,12 @@ pub(super) struct Keys {
     prefix: String,
     count: usize,
     /// Empty if the mix has no cas.
-    seen: Mutex<Vec<Option<Seen>>>,
+    seen: Mutex<Vec<Option<SeenValue>>>,
 }
 
 /// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Seen {
+struct SeenValue {
     version: u64,
     name: Arc<str>,
 }
@@ -64,7 +64,7 @@ impl Keys {
         format!("{}{index}", self.prefix)
     }
 
-    fn seen(&self, index: usize) -> Option<Seen> {
+    fn seen(&self, index: usize) -> Option<SeenValue> {
         self.seen.lock().get(index).cloned().flatten()
     }
 
@@ -73,7 +73,7 @@ impl Keys {
         if let Some(slot) = self.seen.lock().get_mut(index)
             && slot.as_ref().is_none_or(|seen| seen.version < version)
         {
-            *slot = Some(Seen { version, name: name.into() });
+            *slot = Some(SeenValue { version, name: name.into() });
         }
     }
 
@@ -109,7 +109,7 @@ impl Load {
         let expected = if op == Op::Cas { self.keys.seen(index) } else { None };
         let call = self.call_for(op, &key, value.as_deref(), expected.as_ref());
         let expect = expected.map(|seen| seen.name.as_ref().to_owned());
-        let begun = Begun { client, op, key, value, expect, call_ns: self.clock.now_ns() };
+        let begun = Invocation { client, op, key, value, expect, call_ns: self.clock.now_ns() };
         let result = self.send(op, client, &call).await;
         let return_ns = self.clock.now_ns();
         let outcome = outcome::judge(op, result);
@@ -121,7 +121,7 @@ impl Load {
         self.stats().add(op, outcome, latency, Instant::now());
     }
 
-    fn call_for(&self, op: Op, key: &str, value: Option<&str>, expected: Option<&Seen>) -> Call {
+    fn call_for(&self, op: Op, key: &str, value: Option<&str>, expected: Option<&SeenValue>) -> Call {
         let body = value.map(|name| history::value_bytes(name, self.value_size)).unwrap_or_default();
         match op {
             Op::Put => Call::new(Method::PUT, wire::key_path(key)).body(body),
@@ -147,7 +147,7 @@ impl Load {
     }
 
     /// Notes what the key holds now; returns the name of what was read.
-    fn learn(&self, index: usize, begun: &Begun, outcome: &Outcome) -> Option<String> {
+    fn learn(&self, index: usize, begun: &Invocation, outcome: &Outcome) -> Option<String> {
         match outcome {
             Outcome::Written { version } => {
                 match (&begun.value, version) {
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(keys.seen(0), None);
         keys.note(0, 5, "five");
         keys.note(0, 4, "four");
-        assert_eq!(keys.seen(0), Some(Seen { version: 5, name: "five".into() }));
+        assert_eq!(keys.seen(0), Some(SeenValue { version: 5, name: "five".into() }));
         assert_eq!(keys.seen(1), None);
         keys.note_absent(0);
         assert_eq!(keys.seen(0), None);

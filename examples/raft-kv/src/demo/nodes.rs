@@ -59,7 +59,7 @@ impl Nodes {
         let mut text = String::new();
         for node in &mut self.nodes {
             if node.newly_ended() {
-                let _ = write!(text, "{}", node.obituary());
+                let _ = write!(text, "{}", node.exit_notice());
             }
         }
         text
@@ -67,7 +67,7 @@ impl Nodes {
 
     /// For each node that is down, how to start it by hand.
     pub(super) fn how_to_restart(&self) -> String {
-        self.nodes.iter().filter(|node| node.ended.is_some()).map(DemoNode::obituary).collect()
+        self.nodes.iter().filter(|node| node.ended.is_some()).map(DemoNode::exit_notice).collect()
     }
 
     /// Tells all nodes to stop, waits, and kills those that still run.
@@ -124,7 +124,7 @@ impl DemoNode {
         self.ended.is_some()
     }
 
-    fn obituary(&self) -> String {
+    fn exit_notice(&self) -> String {
         let how = self.ended.map_or("is unknown".to_owned(), |status| status.to_string());
         format!("node {} has ended ({how}); to start it again:\n  {}\n", self.id, self.command_line)
     }

@@ -26,7 +26,7 @@ use crate::wire;
 use super::input::{self, Input, Pairs};
 use super::{CallError, Client, Repeat};
 use pace::Pace;
-use progress::Run;
+use progress::ImportCounters;
 
 /// How long writes that are under way may take to finish after Ctrl-C. A healthy cluster needs much less.
 const LAST_WRITES: Duration = Duration::from_secs(1);
@@ -47,16 +47,21 @@ pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
     if pairs.is_empty() {
         return Err(Failure::error("the input holds no keys; is --format right?"));
     }
-    let run = Arc::new(Run::new(pairs.len() as u64));
+    let run = Arc::new(ImportCounters::new(pairs.len() as u64));
     let result = write_all(options.cluster.client()?, pairs, options.in_flight, &run).await;
     let shown = progress::show_end(&run, options.output);
     result.and(shown)
 }
 
-async fn write_all(client: Client, pairs: Pairs, in_flight: usize, run: &Arc<Run>) -> Result<(), Failure> {
+async fn write_all(
+    client: Client,
+    pairs: Pairs,
+    in_flight: usize,
+    run: &Arc<ImportCounters>,
+) -> Result<(), Failure> {
     let client = Arc::new(client.patient());
     let pace = Arc::new(Pace::new(in_flight));
-    let queue = Arc::new(Mutex::new(Waiting { pairs: pairs.into_iter(), stopped: false }));
+    let queue = Arc::new(Mutex::new(PendingPairs { pairs: pairs.into_iter(), stopped: false }));
     let mut writers = JoinSet::new();
     for _ in 0..in_flight {
         writers.spawn(writer(client.clone(), queue.clone(), pace.clone(), run.clone()));
@@ -87,7 +92,7 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
 }
 
 /// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the boundary.
-async fn interrupted(mut writers: Writers, queue: &Queue, run: &Run) -> Failure {
+async fn interrupted(mut writers: Writers, queue: &Queue, run: &ImportCounters) -> Failure {
     let (left, next) = {
         let mut queue = queue.lock();
         queue.stopped = true;
@@ -108,17 +113,22 @@ async fn interrupted(mut writers: Writers, queue: &Queue, run: &Run) -> Failure 
 }
 
 type Writers = JoinSet<Result<(), Failure>>;
-type Queue = Arc<Mutex<Waiting>>;
+type Queue = Arc<Mutex<PendingPairs>>;
 
 /// The pairs that no writer has taken yet.
-struct Waiting {
+struct PendingPairs {
     pairs: btree_map::IntoIter<String, Bytes>,
     /// Nothing more is taken.
     stopped: bool,
 }
 
 /// Writes keys one at a time until there are none.
-async fn writer(client: Arc<Client>, queue: Queue, pace: Arc<Pace>, run: Arc<Run>) -> Result<(), Failure> {
+async fn writer(
+    client: Arc<Client>,
+    queue: Queue,
+    pace: Arc<Pace>,
+    run: Arc<ImportCounters>,
+) -> Result<(), Failure> {
     loop {
         let turn = pace.turn().await;
         let next = {

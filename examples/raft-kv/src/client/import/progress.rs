@@ -15,7 +15,7 @@ use crate::progress::AGAIN;
 use crate::spoken;
 
 /// What is counted while the import runs.
-pub(super) struct Run {
+pub(super) struct ImportCounters {
     pub(super) total: u64,
     started: Instant,
     acknowledged: AtomicU64,
@@ -29,7 +29,7 @@ struct Pauses {
     longest: Duration,
 }
 
-impl Run {
+impl ImportCounters {
     pub(super) fn new(total: u64) -> Self {
         let now = Instant::now();
         Self {
@@ -89,7 +89,7 @@ impl fmt::Display for Summary {
 }
 
 /// Shows the progress. On a terminal it updates one line; otherwise it prints a line now and then.
-pub(super) async fn show(run: Arc<Run>) {
+pub(super) async fn show(run: Arc<ImportCounters>) {
     let terminal = std::io::stderr().is_terminal();
     let mut interval =
         tokio::time::interval(if terminal { Duration::from_millis(200) } else { Duration::from_secs(2) });
@@ -107,7 +107,7 @@ pub(super) async fn show(run: Arc<Run>) {
 }
 
 /// Prints the result: as text on standard error, or as JSON on standard output.
-pub(super) fn show_end(run: &Run, output: OutputOptions) -> Result<(), Failure> {
+pub(super) fn show_end(run: &ImportCounters, output: OutputOptions) -> Result<(), Failure> {
     let summary = run.summary();
     match std::io::stderr().is_terminal() {
         true => eprint!("{AGAIN}{}", spoken::wrapped(&summary.to_string())),

@@ -18,13 +18,13 @@ const JOIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// How many partitions a new database has, and how many replicas each of them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
+pub(crate) struct DatabaseSize {
     pub(crate) partitions: u64,
     pub(crate) replicas: usize,
 }
 
 /// Runs until the node stops.
-pub(crate) async fn keep(node: Node<State>, size: Size) {
+pub(crate) async fn run(node: Node<State>, size: DatabaseSize) {
     // The state of the plan, the groups and the connections when they were last compared without an error.
     let mut compared = None;
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn keep(node: Node<State>, size: Size) {
         let places = node.peek(|state| state.plan.partitions.clone());
         let node = &node;
         let tending = |(number, place): (u64, Place)| async move {
-            let tended = tend(node, number, &place).await;
+            let tended = reconcile_partition(node, number, &place).await;
             tended.map_err(|error| {
                 tracing::warn!(partition = number, error, "the partition is not as planned yet")
             })
@@ -61,7 +61,10 @@ pub(crate) async fn keep(node: Node<State>, size: Size) {
 }
 
 /// The leader of the nodes makes the first plan.
-async fn begin(node: &Node<State>, Size { partitions, replicas }: Size) -> Result<(), String> {
+async fn begin(
+    node: &Node<State>,
+    DatabaseSize { partitions, replicas }: DatabaseSize,
+) -> Result<(), String> {
     let nodes = {
         let metrics = node.raft().metrics();
         let metrics = metrics.borrow();
@@ -77,7 +80,7 @@ async fn begin(node: &Node<State>, Size { partitions, replicas }: Size) -> Resul
     node.write(Command::Plan(change)).await.map_err(|error| error.to_string())
 }
 
-async fn tend(node: &Node<State>, number: u64, place: &Place) -> Result<(), String> {
+async fn reconcile_partition(node: &Node<State>, number: u64, place: &Place) -> Result<(), String> {
     let me = node.raft().replica().node_id;
     let (first, mine) = (place.nodes.first() == Some(&me), place.nodes.contains(&me));
     let planned = place.stage == Stage::Planned;
