@@ -12,7 +12,7 @@ use openraft_test_support::wait::poll_within;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
-use super::disk::Disk;
+use super::disk::{DataFiles, Disk};
 use super::net::{Network, Place};
 use super::shell;
 
@@ -112,14 +112,14 @@ impl Cluster {
         self.members.lock().clone()
     }
 
-    /// Notes that a node is a member from now on, or no longer.
-    pub(super) fn set_member(&self, id: u64, member: bool) {
-        let mut members = self.members.lock();
-        if member {
-            members.insert(id)
-        } else {
-            members.remove(&id)
-        };
+    /// Notes that a node is a member from now on.
+    pub(super) fn note_added(&self, id: u64) {
+        self.members.lock().insert(id);
+    }
+
+    /// Notes that a node is no longer a member.
+    pub(super) fn note_removed(&self, id: u64) {
+        self.members.lock().remove(&id);
     }
 
     /// Whether the node's disk can be filled.
@@ -271,10 +271,10 @@ impl Cluster {
     ///
     /// # Errors
     /// If the files cannot be read and written.
-    pub(super) fn damage_disk(&self, id: u64, in_snapshots: bool, place: usize) -> Result<(), String> {
+    pub(super) fn damage_disk(&self, id: u64, files: DataFiles, place: usize) -> Result<(), String> {
         let mut node = self.node(id);
         node.expected_words.push("damaged");
-        let changed = node.disk.damage(in_snapshots, place);
+        let changed = node.disk.damage(files, place);
         let changed = changed.map_err(|e| format!("the files of node {id} cannot be damaged: {e}"))?;
         eprintln!("chaos: node {id} is damaged in {changed}");
         Ok(())

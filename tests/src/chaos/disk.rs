@@ -22,6 +22,13 @@ pub struct Disk {
     limited: bool,
 }
 
+/// Which files of a node are damaged.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DataFiles {
+    Log,
+    Snapshots,
+}
+
 impl Disk {
     /// A file system of `size_mb` MiB at `root`.
     ///
@@ -90,13 +97,15 @@ impl Disk {
 
     /// Changes a byte that was written to a snapshot or to the log, and says which. `place`, below 1,000, decides on it. The
     /// node must not run.
-    pub(super) fn damage(&self, in_snapshots: bool, place: usize) -> io::Result<String> {
-        let directory = if in_snapshots { "snapshots" } else { "log" };
+    pub(super) fn damage(&self, files: DataFiles, place: usize) -> io::Result<String> {
+        let (directory, first) = match files {
+            DataFiles::Snapshots => ("snapshots", 0),
+            // A segment begins with what is known of all groups, and no other segment has that.
+            DataFiles::Log => ("log", HEAD),
+        };
         let mut places = Vec::new();
         for entry in fs::read_dir(self.data().join(directory))? {
             let path = entry?.path();
-            // A segment begins with what is known of all groups, and no other segment has that.
-            let first = if in_snapshots { 0 } else { HEAD };
             let written = |(_, block): &(usize, &[u8])| block.iter().any(|byte| *byte != 0);
             let content = fs::read(&path)?;
             let blocks = content.chunks(BLOCK).enumerate().skip(first / BLOCK).filter(written);
@@ -172,10 +181,10 @@ mod tests {
         fs::create_dir_all(disk.data().join("snapshots")).unwrap();
         let content = [vec![1; HEAD + 2 * BLOCK], vec![0; 100 * BLOCK]].concat();
         fs::write(&segment, &content).unwrap();
-        assert_eq!(disk.damage(true, 3).unwrap(), "no byte: snapshots is empty");
+        assert_eq!(disk.damage(DataFiles::Snapshots, 3).unwrap(), "no byte: snapshots is empty");
         for place in (0..1_000).step_by(50) {
             let before = fs::read(&segment).unwrap();
-            disk.damage(false, place).unwrap();
+            disk.damage(DataFiles::Log, place).unwrap();
             let after = fs::read(&segment).unwrap();
             let changed: Vec<_> = (0..content.len()).filter(|at| before[*at] != after[*at]).collect();
             assert!(matches!(changed[..], [at] if (HEAD..HEAD + 2 * BLOCK).contains(&at)), "{changed:?}");

@@ -14,6 +14,7 @@ use rand::rngs::SmallRng;
 
 use super::clock_ns;
 use super::cluster::Cluster;
+use super::disk::DataFiles;
 use super::fault::{Draw, Kind};
 use super::load;
 use super::net::Place;
@@ -262,7 +263,8 @@ impl<'a> Inflictor<'a> {
                     if plan.kind == Kind::Damage { 1 + draw.choices[0] % 4 } else { plan.nodes.len() };
                 for (i, place) in draw.choices.iter().enumerate().take(bytes) {
                     // If all nodes are damaged, every other one keeps its log, and the rest their snapshots.
-                    cluster.damage_disk(plan.nodes[i % plan.nodes.len()], i % 2 == 1, *place)?;
+                    let files = if i % 2 == 1 { DataFiles::Snapshots } else { DataFiles::Log };
+                    cluster.damage_disk(plan.nodes[i % plan.nodes.len()], files, *place)?;
                 }
                 plan.nodes.iter().try_for_each(|id| cluster.start(*id))?;
                 Ok("")
@@ -348,7 +350,7 @@ impl<'a> Inflictor<'a> {
             cluster.start(id)?;
         }
         // From here on it counts: it may have been admitted even if it is not ready in time.
-        cluster.set_member(id, true);
+        cluster.note_added(id);
         Ok(())
     }
 
@@ -358,7 +360,7 @@ impl<'a> Inflictor<'a> {
         for _ in 0..CHANGE_ATTEMPTS {
             match self.cluster.order(&["member", "remove"], &[&id.to_string()]) {
                 Ok(_) => {
-                    self.cluster.set_member(id, false);
+                    self.cluster.note_removed(id);
                     // In one variant, the node has no time to learn of its removal.
                     let wait = if draw.variant { 0 } else { draw.length_ms.min(2_000) };
                     std::thread::sleep(Duration::from_millis(wait));

@@ -64,18 +64,26 @@ pub fn run(graph: &Path, dir: &Path, duration: Duration) -> Result<bool, String>
         may_leave_out("the tasks, which this program does not show")?;
         println!("left out: the tasks, which this program does not show");
     }
-    let idle = watch(&nodes, "idle", duration / 2, false)?;
-    Ok(watch(&nodes, "busy", duration / 2, true)? && idle)
+    let idle = watch(&nodes, Phase::Idle, duration / 2)?;
+    Ok(watch(&nodes, Phase::Busy, duration / 2)? && idle)
+}
+
+/// Whether the nodes get requests while they are watched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Idle,
+    Busy,
 }
 
 /// Looks at every node once a second. Returns whether none has grown.
-fn watch(nodes: &[Node], phase: &str, duration: Duration, busy: bool) -> Result<bool, String> {
+fn watch(nodes: &[Node], phase: Phase, duration: Duration) -> Result<bool, String> {
+    let name = if phase == Phase::Busy { "busy" } else { "idle" };
     let mut trends: Vec<Trend> = nodes.iter().map(|_| Trend::default()).collect();
     let (end, mut writes) = (Instant::now() + duration, 0);
     while Instant::now() < end {
         let next = Instant::now() + Duration::from_secs(1);
         while Instant::now() < next {
-            if busy {
+            if phase == Phase::Busy {
                 exercise(nodes, writes)?;
                 writes += 1;
             }
@@ -88,11 +96,11 @@ fn watch(nodes: &[Node], phase: &str, duration: Duration, busy: bool) -> Result<
     let mut good = true;
     for (node, trend) in nodes.iter().zip(trends) {
         for change in trend.changes()? {
-            println!("{phase}, node {}: {change}", node.id);
+            println!("{name}, node {}: {change}", node.id);
             good &= !change.is_growth();
         }
     }
-    println!("{phase}: {writes} writes and as many reads");
+    println!("{name}: {writes} writes and as many reads");
     Ok(good)
 }
 

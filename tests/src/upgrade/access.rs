@@ -39,7 +39,7 @@ impl Upgrade<'_> {
     pub(super) fn with_tls(&mut self) -> Result<(), String> {
         let (from, to) = (&self.settings.from, &self.settings.to);
         let options = self.tls("require");
-        self.clients_use_tls(from, true);
+        self.clients_use_tls(from);
         self.begin(from, &options)?;
         self.phase("upgrade", to, &options)?;
         self.under_load("raise", 0, self.step_seconds(), |run| run.run_and_print(&["raise-version"]))?;

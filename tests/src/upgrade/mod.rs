@@ -5,6 +5,7 @@
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -126,11 +127,11 @@ impl Upgrade<'_> {
         self.phase("way back", from, &[])?;
         // Nodes that prefer TLS reach those that do not speak it.
         self.phase("upgrade again", to, &prefer)?;
-        self.clients_use_tls(to, true);
+        self.clients_use_tls(to);
         self.end_the_upgrade()?;
         // The way back from TLS, in the same modes.
         self.phase("TLS preferred", to, &prefer)?;
-        self.clients_use_tls(to, false);
+        self.cluster.set_client(to, BTreeMap::new());
         self.phase("plain again", to, &[])
     }
 
@@ -168,11 +169,11 @@ impl Upgrade<'_> {
         files.chain(["--tls-mode".to_owned(), mode.to_owned()]).collect()
     }
 
-    /// From now on, clients and administrator run `program`, and connect by TLS or in plain text.
-    fn clients_use_tls(&mut self, program: &Path, tls: bool) {
+    /// From now on, clients and administrator run `program`, and connect by TLS.
+    fn clients_use_tls(&mut self, program: &Path) {
         let Files { cert, key, ca } = self.certificate.clone();
         let env = [("RAFT_KV_TLS_CERT", cert), ("RAFT_KV_TLS_KEY", key), ("RAFT_KV_TLS_CA", ca)];
-        self.cluster.set_client(program, env.into_iter().filter(|_| tls).collect());
+        self.cluster.set_client(program, env.into());
     }
 
     /// How long there is load in each step, at least.

@@ -18,9 +18,18 @@ enum Tags {
     These(Vec<u64>),
 }
 
+/// How tags are compared (RFC 9110, 8.8.3.2).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    /// Weak tags, `W/"…"`, match nothing.
+    Strong,
+    /// They count like the others.
+    Weak,
+}
+
 impl Tags {
-    /// `weak` says whether weak tags, `W/"…"`, count. They count only in `If-None-Match`.
-    fn of(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Option<Self> {
+    fn of(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Option<Self> {
+        let weak = comparison == Comparison::Weak;
         let mut found = None;
         for value in headers.get_all(name) {
             let text = value.to_str().unwrap_or_default();
@@ -55,7 +64,10 @@ pub(super) struct Preconditions {
 impl Preconditions {
     /// The conditions of a request.
     pub(super) fn of(headers: &HeaderMap) -> Self {
-        Self { one_of: Tags::of(headers, &IF_MATCH, false), none_of: Tags::of(headers, &IF_NONE_MATCH, true) }
+        Self {
+            one_of: Tags::of(headers, &IF_MATCH, Comparison::Strong),
+            none_of: Tags::of(headers, &IF_NONE_MATCH, Comparison::Weak),
+        }
     }
 
     pub(super) fn is_none(&self) -> bool {
