@@ -129,3 +129,18 @@ pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
     };
     ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())
 }
+
+#[cfg(test)]
+mod tests {
+    use openraft_node::WriteLimit;
+
+    use super::*;
+
+    #[test]
+    fn advice_after_overload_names_no_setting_that_this_program_lacks() {
+        for limit in [WriteLimit::Memory, WriteLimit::Uncommitted, WriteLimit::Unapplied] {
+            let advice = with_options(limit.to_string());
+            assert!(!advice.contains('_'), "{advice}");
+        }
+    }
+}
