@@ -94,9 +94,10 @@ pub use error::{
     WriteError, WriteLimit,
 };
 pub use handle::trigger::Trigger;
-pub use handle::{Raft, RaftParts, ReadPolicy};
+pub use handle::{Raft, RaftParts};
 pub use host::sleepers::Sleepers;
-pub use inbox::message::WriteReply;
+pub use inbox::message::ReadPolicy;
+pub use inbox::write_caller::WriteReply;
 pub use log::budget::{Reservation, SharedBudget};
 pub use observe::leadership::{LeadershipChange, LeadershipGuard};
 pub use observe::metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, StepDown, Wait, WaitError};

@@ -11,8 +11,7 @@ use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use openraft_engine::Timestamp;
 
 use crate::WriteError;
-use crate::inbox::message::WriteResult;
-use crate::inbox::write_caller::WriteCaller;
+use crate::inbox::write_caller::{WriteCaller, WriteResult};
 
 /// A proposed write that is not applied yet.
 pub(crate) struct PendingWrite<C: RaftTypeConfig> {

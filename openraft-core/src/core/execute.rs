@@ -15,7 +15,7 @@ use openraft_replication::{
 
 use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
-use crate::apply::StateMachineCommand;
+use crate::apply::applier::StateMachineCommand;
 use crate::host::sleepers::Sleepers;
 use crate::inbox::message::RaftMsg;
 use crate::log::tail::Reached;

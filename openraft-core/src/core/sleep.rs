@@ -11,13 +11,12 @@ use super::campaign::Campaign;
 use super::pending_calls::PendingCalls;
 use super::reads::FollowerReads;
 use super::repair::Repair;
-use super::{PeerNetwork, RaftCore, Work};
+use super::{PeerNetwork, RaftCore, Work, run_core};
 use crate::apply::pending_writes::PendingWrites;
 use crate::host::sleepers::Sleeper;
 use crate::observe::leadership::{Headline, LeaderView};
 use crate::observe::state_hash::StateHashes;
 use crate::observe::write_times::Counted;
-use crate::start::run_core;
 
 /// The longest sleep, for a core without a deadline.
 const LONGEST: Duration = Duration::from_secs(3600);

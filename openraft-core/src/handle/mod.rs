@@ -1,9 +1,13 @@
 //! `Raft`: the handle through which an application uses its node.
+//!
+//! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on request, and `server`
+//! takes the calls of peers.
 
 mod membership;
 mod server;
 pub(crate) mod trigger;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -29,8 +33,8 @@ use crate::observe::leadership::Hooks;
 use crate::observe::snapshot_failure::LastSnapshot;
 use crate::observe::write_times::{Counted, WriteTimes};
 use crate::{
-    Config, Fatal, ForwardToLeader, InitializeError, RaftMetrics, ReadIndexError, TransferError, Wait,
-    WriteError, WriteLimit, WriteReply,
+    Config, Fatal, ForwardToLeader, InitializeError, LeadershipChange, LeadershipGuard, RaftMetrics,
+    ReadIndexError, ReadPolicy, SnapshotFailure, TransferError, Wait, WriteError, WriteLimit, WriteReply,
 };
 
 /// The parts of a node, for [`Raft::start`].
@@ -47,24 +51,6 @@ pub struct RaftParts<C: RaftTypeConfig> {
     pub log: Arc<dyn RaftLogStorage<C>>,
     /// The application's state machine.
     pub state_machine: Box<dyn RaftStateMachine<C>>,
-}
-
-/// How a node makes sure that a read is linearizable.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadPolicy {
-    /// The leader asks a quorum to confirm that it still leads (thesis 6.4). This is correct whatever the clocks do.
-    #[default]
-    ReadIndex,
-    /// The leader reads without asking, as long as the promises of its followers are valid (thesis 6.4.1). It only
-    /// waits until it has applied what is committed now. Without valid promises, or if [`Config::lease_reads`] is not
-    /// set, this is the same as [`ReadIndex`](ReadPolicy::ReadIndex). It is correct only if the clocks of all nodes run
-    /// at about the same rate and none of them stops: see [`Config::lease_reads`].
-    Lease,
-    /// A node that does not lead asks the leader for its read index, and then waits until it has applied that much
-    /// itself (thesis 6.4). So learners and followers can serve reads too. Each node asks one question at a time; reads
-    /// that arrive meanwhile share the next question. On the leader this is the same as
-    /// [`ReadIndex`](ReadPolicy::ReadIndex).
-    Follower,
 }
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
@@ -374,6 +360,15 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
+    /// Sets who names the nodes that should not lead, for example because nobody can connect to them. This node does not hand over
+    /// to them for their priority, and where it chooses a successor itself, it takes one of them only if no other voter answers.
+    ///
+    /// The core calls `nodes` just before such a choice, so it must not block. If one is set already, changes nothing and returns
+    /// `false`.
+    pub fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>) -> bool {
+        self.shared.avoided.set(nodes).is_ok()
+    }
+
     /// Returns the current durable snapshot of the state machine, if there is one. It can be read to its end even if a
     /// newer snapshot replaces it meanwhile.
     ///
@@ -407,6 +402,25 @@ impl<C: RaftTypeConfig> Raft<C> {
     ) -> Result<(), Fatal> {
         let found = self.shared.inbox.event(|| condition(&self.shared.metrics.borrow()).then_some(())).await;
         found.map_err(|_| self.fatal())
+    }
+
+    /// Calls `hook` for every [`LeadershipChange`] from now on, in order and without gaps, until the returned guard is
+    /// dropped or the node has stopped. The first calls report the present state. `shutdown` returns after the last
+    /// call.
+    ///
+    /// Each hook runs on a task of its own, a little later than the event. So leadership may have changed again when
+    /// the hook is called; the fencing token protects against this. A hook that panics is called again at the next
+    /// change. It must not block. It must not own a handle of this node, because that would keep the node running.
+    pub fn on_leadership_change(
+        &self,
+        hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
+    ) -> LeadershipGuard<C> {
+        self.shared.hooks.add(&self.shared.env, hook)
+    }
+
+    /// Whether the last snapshot that this node began to build or to install has failed, and why.
+    pub fn snapshot_failure(&self) -> Option<SnapshotFailure> {
+        self.shared.last_snapshot.failure()
     }
 
     /// How long the writes took that this node has proposed as the leader.

@@ -12,21 +12,10 @@ use openraft_engine::{
 };
 use tokio::sync::oneshot;
 
+use crate::Fatal;
 use crate::host::tickets::Ticket;
 use crate::inbox::gate::GatePermit;
 use crate::inbox::write_caller::WriteCaller;
-use crate::{Fatal, ReadPolicy, WriteError};
-
-/// The reply to a write that was applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WriteReply<C: RaftTypeConfig> {
-    /// Where the write stands.
-    pub log_id: LogIdOf<C>,
-    /// What the state machine answered.
-    pub reply: C::R,
-}
-
-pub(crate) type WriteResult<C> = Result<WriteReply<C>, WriteError<C>>;
 
 /// A write, or several, on the way to the core.
 pub(crate) struct ClientWriteRequest<C: RaftTypeConfig> {
@@ -158,6 +147,24 @@ pub(crate) enum Triggered {
     Purge,
     ForgetLeader,
     DoubtLeader,
+}
+
+/// How a node makes sure that a read is linearizable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadPolicy {
+    /// The leader asks a quorum to confirm that it still leads (thesis 6.4). This is correct whatever the clocks do.
+    #[default]
+    ReadIndex,
+    /// The leader reads without asking, as long as the promises of its followers are valid (thesis 6.4.1). It only
+    /// waits until it has applied what is committed now. Without valid promises, or if [`Config::lease_reads`](crate::Config::lease_reads) is not
+    /// set, this is the same as [`ReadIndex`](ReadPolicy::ReadIndex). It is correct only if the clocks of all nodes run
+    /// at about the same rate and none of them stops: see [`Config::lease_reads`](crate::Config::lease_reads).
+    Lease,
+    /// A node that does not lead asks the leader for its read index, and then waits until it has applied that much
+    /// itself (thesis 6.4). So learners and followers can serve reads too. Each node asks one question at a time; reads
+    /// that arrive meanwhile share the next question. On the leader this is the same as
+    /// [`ReadIndex`](ReadPolicy::ReadIndex).
+    Follower,
 }
 
 /// The result of a read: the last applied entry, or an error.

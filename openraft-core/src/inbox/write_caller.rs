@@ -6,8 +6,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use tokio::sync::oneshot;
 
-use crate::inbox::message::WriteResult;
-use crate::{ForwardToLeader, WriteError, WriteReply};
+use crate::{ForwardToLeader, WriteError};
+
+/// The reply to a write that was applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteReply<C: RaftTypeConfig> {
+    /// Where the write stands.
+    pub log_id: LogIdOf<C>,
+    /// What the state machine answered.
+    pub reply: C::R,
+}
+
+pub(crate) type WriteResult<C> = Result<WriteReply<C>, WriteError<C>>;
 
 /// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and each write allocates room
 /// for its answer.

@@ -12,8 +12,6 @@ use openraft_adapters::{Env, LogIdOf, RaftTypeConfig, VoteOf, panic_text};
 use openraft_engine::{Engine, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::Raft;
-
 /// A change of leadership, as this node sees it.
 ///
 /// `vote` is a fencing token, because a later leadership always has a greater vote. When the application acts on
@@ -160,7 +158,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
         inner.using = None;
     }
 
-    fn add(
+    pub(crate) fn add(
         self: &Arc<Self>,
         env: &Env,
         mut hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
@@ -217,22 +215,6 @@ impl<C: RaftTypeConfig> Drop for LeadershipGuard<C> {
         if let Some(hooks) = self.hooks.upgrade() {
             hooks.lock().queues.remove(&self.id);
         }
-    }
-}
-
-impl<C: RaftTypeConfig> Raft<C> {
-    /// Calls `hook` for every [`LeadershipChange`] from now on, in order and without gaps, until the returned guard is
-    /// dropped or the node has stopped. The first calls report the present state. `shutdown` returns after the last
-    /// call.
-    ///
-    /// Each hook runs on a task of its own, a little later than the event. So leadership may have changed again when
-    /// the hook is called; the fencing token protects against this. A hook that panics is called again at the next
-    /// change. It must not block. It must not own a handle of this node, because that would keep the node running.
-    pub fn on_leadership_change(
-        &self,
-        hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
-    ) -> LeadershipGuard<C> {
-        self.shared.hooks.add(&self.shared.env, hook)
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use openraft_adapters::{RaftTypeConfig, StorageError};
-
-use crate::Raft;
+use openraft_adapters::StorageError;
 
 /// The last snapshot that a node began to build or to install has failed. The node goes on without it, and cannot purge its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,17 +23,14 @@ impl LastSnapshot {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn failure(&self) -> Option<SnapshotFailure> {
+        self.lock().as_deref().cloned()
+    }
+
     /// A snapshot was built or installed, or has failed with this `error`.
     pub(crate) fn note(&self, error: Option<&StorageError>) {
         let mut last = self.lock();
         let in_a_row = last.as_ref().map_or(0, |failure| failure.in_a_row) + 1;
         *last = error.map(|error| Box::new(SnapshotFailure { in_a_row, cause: error.to_string() }));
-    }
-}
-
-impl<C: RaftTypeConfig> Raft<C> {
-    /// Whether the last snapshot that this node began to build or to install has failed, and why.
-    pub fn snapshot_failure(&self) -> Option<SnapshotFailure> {
-        self.shared.last_snapshot.lock().as_deref().cloned()
     }
 }

@@ -15,16 +15,16 @@ use openraft_engine::{LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
+use super::recover::logged_at;
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
-use crate::start::logged_at;
 
 /// The pause after no member has sent a snapshot. It doubles each time, up to the longest.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Whether a start has failed because the node lacks a state that other members have.
-pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool {
+pub(super) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool {
     match error {
         StartError::Storage(_) => true,
         StartError::Gap { applied, purged, .. } => purged > applied,
@@ -33,19 +33,19 @@ pub(crate) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
 }
 
 /// How often the other members are asked for a snapshot.
-pub(crate) enum Ask {
+pub(super) enum Ask {
     Once,
     /// The channel gets the reason for the wait. If all members refuse, it then gets the error, followed by one of their reasons.
     UntilOneSends(Option<watch::Sender<String>>),
 }
 
 /// What is needed to ask the other members.
-pub(crate) struct Restoring<'a, C: RaftTypeConfig> {
-    pub(crate) me: ReplicaOf<C>,
-    pub(crate) env: &'a Env,
-    pub(crate) network: &'a dyn RaftNetworkFactory<C>,
-    pub(crate) config: &'a ReplicationConfig,
-    pub(crate) ask: Ask,
+pub(super) struct Restoring<'a, C: RaftTypeConfig> {
+    pub(super) me: ReplicaOf<C>,
+    pub(super) env: &'a Env,
+    pub(super) network: &'a dyn RaftNetworkFactory<C>,
+    pub(super) config: &'a ReplicationConfig,
+    pub(super) ask: Ask,
 }
 
 impl<C: RaftTypeConfig> Restoring<'_, C> {
@@ -55,7 +55,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// `cause`, if this node knows no other member, or if all of them refuse. An error too if they have contradicted its
     /// committed entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
-    pub(crate) async fn take_over(
+    pub(super) async fn take_over(
         &self,
         log: &dyn RaftLogStorage<C>,
         state_machine: &mut dyn RaftStateMachine<C>,

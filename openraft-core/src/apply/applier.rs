@@ -1,0 +1,447 @@
+//! `Applier`: calls the state machine. It checks that entries and snapshots follow what was applied, and answers the writes
+//! that wait for them.
+
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use openraft_adapters::{
+    EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult, Snapshot,
+    SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle, Tuning, panic_text,
+};
+use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
+use tokio::sync::oneshot;
+
+use super::chunks::Batches;
+use super::pending_writes::PendingWrites;
+use crate::inbox::Inbox;
+use crate::inbox::message::Notification;
+use crate::inbox::write_caller::WriteResult;
+use crate::log::reader::{Intact, LogReader};
+use crate::{ForwardToLeader, WriteError, WriteReply};
+
+/// A command for the state machine.
+pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
+    /// Apply the entries from `since` to `upto`. `tail` contains the last ones; those before it are read from the log
+    /// store.
+    Apply { since: u64, upto: LogIdOf<C>, tail: EntryRange<C> },
+    /// Build a snapshot.
+    BuildSnapshot,
+    /// Install the snapshot that was received.
+    InstallSnapshot { meta: SnapshotMetaOf<C> },
+    /// Open a sink for a snapshot that a leader is about to send.
+    OpenSink { meta: SnapshotMetaOf<C>, tx: oneshot::Sender<Result<Box<dyn SnapshotSink>, StorageError>> },
+    /// Return the current snapshot.
+    CurrentSnapshot { tx: oneshot::Sender<Result<Option<Snapshot<C>>, StorageError>> },
+}
+
+impl<C: RaftTypeConfig> StateMachineCommand<C> {
+    /// Whether the command comes from the core. The core's later commands must wait for it.
+    pub(super) fn is_ordered(&self) -> bool {
+        !matches!(self, Self::OpenSink { .. } | Self::CurrentSnapshot { .. })
+    }
+}
+
+/// The state machine, and what the core or the task needs to call it.
+pub(crate) struct Applier<C: RaftTypeConfig> {
+    pub(crate) machine: Box<dyn RaftStateMachine<C>>,
+    /// True while the task calls the state machine. It stays true if the state machine fails or panics, so that the
+    /// core does not call it again.
+    pub(crate) in_use: bool,
+    /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
+    pub(crate) missing: Option<u64>,
+    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here, because the state may
+    /// have moved on since the engine ordered them.
+    pub(crate) applied: Option<LogIdOf<C>>,
+    /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a damaged entry,
+    /// and is unknown until the next one is applied.
+    pub(crate) membership: Option<StoredMembershipOf<C>>,
+    pub(crate) log: Arc<LogReader<C>>,
+    pub(crate) env: Env,
+    pub(crate) inbox: Arc<Inbox<C>>,
+    pub(crate) pending: PendingWrites<C>,
+    pub(crate) batches: Batches,
+    /// The task that builds a snapshot. It is aborted when the node stops.
+    pub(crate) builder: Option<TaskHandle>,
+    /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits until all
+    /// clones are dropped.
+    pub(crate) using: Arc<oneshot::Sender<Infallible>>,
+}
+
+impl<C: RaftTypeConfig> Applier<C> {
+    pub(super) async fn execute(&mut self, command: StateMachineCommand<C>) -> Result<(), StorageError> {
+        match command {
+            StateMachineCommand::Apply { since, .. } if self.lacks_an_entry_before(since) => Ok(()),
+            StateMachineCommand::Apply { since, upto, tail } => self.apply(since, upto, tail).await,
+            StateMachineCommand::BuildSnapshot => self.build_snapshot().await,
+            StateMachineCommand::InstallSnapshot { meta } => {
+                let result = self.install_snapshot(meta).await;
+                self.inbox.notify(Notification::SnapshotInstalled { result });
+                Ok(())
+            }
+            StateMachineCommand::OpenSink { meta, tx } => {
+                // If the leader has given up meanwhile, no sink is needed: it will ask again.
+                if !tx.is_closed() {
+                    let _ = tx.send(self.machine.snapshot_sink(&meta).await);
+                }
+                Ok(())
+            }
+            StateMachineCommand::CurrentSnapshot { tx } => {
+                if !tx.is_closed() {
+                    let _ = tx.send(self.machine.current_snapshot().await);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was ordered in the
+    /// place of a damaged entry is too old if the entry was repaired and applied in the meantime.
+    async fn install_snapshot(&mut self, meta: SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        let last = meta.last_log_id;
+        let goes_back = |applied: &LogIdOf<C>| {
+            last != Some(*applied) && (last < Some(*applied) || last.index() <= Some(applied.index))
+        };
+        if let Some(applied) = self.applied.filter(goes_back) {
+            return Err(StorageError::message(
+                format!("installing snapshot {:?}", meta.snapshot_id),
+                format!("the state is newer: it has the entries up to {applied}"),
+            ));
+        }
+        self.machine.install_snapshot(&meta).await?;
+        (self.applied, self.missing) = (last, None);
+        self.answer_covered(last);
+        self.membership = Some(meta.membership);
+        Ok(())
+    }
+
+    /// Checks that `entries` directly follow the last applied one.
+    fn check_follows(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
+        let Some(first) = entries.iter().next().map(|entry| entry.log_id) else { return Ok(()) };
+        if first.index == self.applied.next_index() && Some(first) > self.applied {
+            return Ok(());
+        }
+        let applied = self.applied.map_or_else(|| "nothing".to_owned(), |applied| applied.to_string());
+        Err(StorageError::message(
+            format!("applying {entries:?}"),
+            format!("these entries do not follow what was applied last, which is {applied}"),
+        ))
+    }
+
+    /// Whether entries from `since` on must wait for one that is damaged.
+    pub(super) fn lacks_an_entry_before(&mut self, since: u64) -> bool {
+        self.missing = self.missing.filter(|missing| *missing < since);
+        self.missing.is_some()
+    }
+
+    async fn apply(&mut self, since: u64, upto: LogIdOf<C>, tail: EntryRange<C>) -> Result<(), StorageError> {
+        let mut next = since;
+        let in_tail = tail.first_index().unwrap_or(upto.index + 1);
+        while next < in_tail {
+            let read = self.log.read_intact(next..in_tail, self.batches.max_bytes).await.map_err(|error| {
+                StorageError::new(format!("reading entries {next}..{in_tail} to apply them"), &error)
+            });
+            let Intact::Entries(entries) = read? else {
+                self.missing = Some(next);
+                self.inbox.notify(Notification::ApplyStopped { next });
+                return Ok(());
+            };
+            next = self.apply_entries(entries, next).await?;
+        }
+        if !tail.is_empty() {
+            self.apply_entries(tail, next).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last one.
+    async fn apply_entries(&mut self, entries: EntryRange<C>, next: u64) -> Result<u64, StorageError> {
+        let Some(last) = entries.last_log_id().filter(|_| entries.first_index() == Some(next)) else {
+            let action = format!("applying from index {next}");
+            return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
+        };
+        for batch in self.batches.cut(entries) {
+            self.apply_batch(batch).await?;
+        }
+        Ok(last.index + 1)
+    }
+
+    /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise returns
+    /// them, for the task: the core must not be occupied for long.
+    pub(super) fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
+        self.check_follows(&entries)?;
+        let content = Content::of(&entries);
+        let at_once = Tuning::ApplyNow.is_on() && self.batches.is_one(&entries) && !content.in_sessions;
+        let replies = if at_once { self.machine.apply_now(&entries) } else { None };
+        let Some(replies) = replies else { return Ok(entries) };
+        self.applied(&entries, content, Replies::Plain(replies?.into_iter()))?;
+        Ok(EntryRange::empty())
+    }
+
+    async fn apply_batch(&mut self, entries: EntryRange<C>) -> Result<(), StorageError> {
+        self.check_follows(&entries)?;
+        let content = Content::of(&entries);
+        let replies = match content.in_sessions {
+            true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
+            false => Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter()),
+        };
+        self.applied(&entries, content, replies)
+    }
+
+    /// A batch was applied: answers its writes, updates the membership, and hashes the state if this index requires it.
+    fn applied(
+        &mut self,
+        entries: &EntryRange<C>,
+        Content { proposals, .. }: Content,
+        mut replies: Replies<C>,
+    ) -> Result<(), StorageError> {
+        let Some(last) = entries.last_log_id() else { return Ok(()) };
+        if replies.len() != proposals {
+            return Err(StorageError::message(
+                format!("applying {entries:?}"),
+                format!(
+                    "the state machine returned {} replies for {proposals} Normal entries; it must return one for each",
+                    replies.len()
+                ),
+            ));
+        }
+        self.applied = Some(last);
+        // Taken only after the checks: if they fail, the writes are still there, and the core answers them with the
+        // cause.
+        let mut pending = self.pending.take_through(last.index);
+        let states_any = entries.runs().any(|run| run.membership().is_some());
+        // The entries matter only if callers wait for replies or if one contains a membership. On followers this is
+        // rare.
+        let of_interest = if states_any || !pending.is_empty() { entries } else { &EntryRange::empty() };
+        for entry in of_interest.iter() {
+            let (log_id, index) = (entry.log_id, entry.log_id.index);
+            let result = match &entry.payload {
+                EntryPayload::Normal(_) => {
+                    Some(replies.next(log_id).expect("there is one reply for each proposal"))
+                }
+                EntryPayload::Membership(membership) => {
+                    self.membership = Some(StoredMembership::new(log_id, (**membership).clone()));
+                    None
+                }
+                EntryPayload::Blank => None,
+            };
+            if pending.front().is_some_and(|write| write.log_id.index == index) {
+                let write = pending.pop_front().expect("just seen");
+                match result {
+                    // This node lost its leadership, and a later leader has committed another entry at this index.
+                    _ if write.log_id != log_id => write.caller.replaced(self.led_by(log_id)),
+                    Some(result) => write.answer(result),
+                    None => write.caller.opened(log_id),
+                }
+            }
+        }
+        self.inbox.notify(Notification::Applied { log_id: last });
+        if self.batches.is_hashed(last.index)
+            && let Some(hash) = self.machine.state_hash()
+        {
+            let own = StateHash { index: last.index, hash };
+            self.inbox.notify(Notification::StateHashed { own });
+        }
+        Ok(())
+    }
+
+    /// The leader that has proposed the entry at `log_id`.
+    fn led_by(&self, log_id: LogIdOf<C>) -> ForwardToLeader<C> {
+        let known = self.membership.clone().unwrap_or_default();
+        ForwardToLeader::of(&known.membership, Some(log_id.leader_id.node_id))
+    }
+
+    /// Answers writes that were committed but not applied when a snapshot replaced them. The snapshot contains their
+    /// effect, but not their replies.
+    fn answer_covered(&self, last: Option<LogIdOf<C>>) {
+        let Some(last) = last else { return };
+        for write in self.pending.take_through(last.index) {
+            write.unknown("the leader's snapshot replaced the entry before it was applied here");
+        }
+    }
+
+    /// Takes the view of the state between two batches, and starts a task that writes the snapshot while other entries
+    /// are applied.
+    async fn build_snapshot(&mut self) -> Result<(), StorageError> {
+        let inbox = self.inbox.clone();
+        let builder = match self.membership.clone() {
+            Some(membership) => self.machine.snapshot_builder(membership).await,
+            None => Err(StorageError::message(
+                "building a snapshot",
+                "the membership may be stated in a damaged entry, and the next one is not applied yet",
+            )),
+        };
+        match builder {
+            Ok(builder) => {
+                let using = self.using.clone();
+                self.builder = Some(self.env.spawn("snapshot", async move {
+                    let built = AssertUnwindSafe(builder.build()).catch_unwind().await;
+                    let result = built.unwrap_or_else(|panic| {
+                        Err(StorageError::message("building a snapshot", panic_text(&*panic)))
+                    });
+                    inbox.notify(Notification::SnapshotBuilt { result });
+                    drop(using);
+                }));
+            }
+            Err(error) => {
+                inbox.notify(Notification::SnapshotBuilt { result: Err(error) });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What there is in a batch of entries.
+#[derive(Clone, Copy)]
+struct Content {
+    /// How many entries are proposals.
+    proposals: usize,
+    /// Whether a client session concerns any of them.
+    in_sessions: bool,
+}
+
+impl Content {
+    fn of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Self {
+        let mut content = Self { proposals: 0, in_sessions: false };
+        entries.iter().for_each(|entry| {
+            content.proposals += usize::from(matches!(entry.payload, EntryPayload::Normal(_)));
+            content.in_sessions |= entry.session.is_some();
+        });
+        content
+    }
+}
+
+/// What a state machine has returned for the proposals of a batch.
+enum Replies<C: RaftTypeConfig> {
+    Plain(std::vec::IntoIter<C::R>),
+    InSessions(std::vec::IntoIter<SessionResult<C>>),
+}
+
+impl<C: RaftTypeConfig> Replies<C> {
+    fn len(&self) -> usize {
+        match self {
+            Self::Plain(replies) => replies.len(),
+            Self::InSessions(results) => results.len(),
+        }
+    }
+
+    /// The answer to the next proposal, which is in the entry `log_id`.
+    fn next(&mut self, log_id: LogIdOf<C>) -> Option<WriteResult<C>> {
+        match self {
+            Self::Plain(replies) => replies.next().map(|reply| Ok(WriteReply { log_id, reply })),
+            Self::InSessions(results) => results.next().map(|result| {
+                result.map(|(log_id, reply)| WriteReply { log_id, reply }).map_err(WriteError::from)
+            }),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig> Drop for Applier<C> {
+    fn drop(&mut self) {
+        if let Some(builder) = &self.builder {
+            builder.abort();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use openraft_adapters::Entry;
+    use openraft_adapters::engine::{LogId, SnapshotMeta, Timestamp};
+    use openraft_adapters::memory::{MemApp, MemDisk, MemStateMachine};
+
+    use super::*;
+    use crate::T;
+    use crate::apply::pending_writes::PendingWrite;
+    use crate::inbox::write_caller::WriteCaller;
+
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Nothing;
+
+    impl MemApp<T> for Nothing {
+        fn apply(&mut self, _: LogIdOf<T>, _: &String) {}
+    }
+
+    /// The lane of an empty state machine.
+    fn applier() -> Applier<T> {
+        Applier {
+            machine: Box::new(MemStateMachine::<T, Nothing>::new()),
+            in_use: false,
+            missing: None,
+            applied: None,
+            membership: Some(StoredMembershipOf::<T>::default()),
+            log: Arc::new(LogReader::new(MemDisk::<T>::new().open(), Inbox::new())),
+            env: Env::tokio(),
+            inbox: Inbox::new(),
+            pending: PendingWrites::new(),
+            batches: Batches { max_bytes: 1 << 20, state_hash_every: None },
+            builder: None,
+            using: Arc::new(oneshot::channel().0),
+        }
+    }
+
+    /// Receives a snapshot that ends with `last`, and installs it.
+    async fn install(applier: &mut Applier<T>, last: LogId<u64>) -> Result<(), StorageError> {
+        let mut other = MemStateMachine::<T, Nothing>::new();
+        other.snapshot_builder(StoredMembershipOf::<T>::default()).await.unwrap().build().await.unwrap();
+        let built = other.current_snapshot().await.unwrap().expect("just built");
+        let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
+        let mut sink = applier.machine.snapshot_sink(&meta).await.unwrap();
+        sink.write_at(0, built.source.read_at(0, 1 << 20).await.unwrap()).await.unwrap();
+        sink.finish().await.unwrap();
+        applier.install_snapshot(meta).await
+    }
+
+    fn blanks(term: u64, indexes: std::ops::Range<u64>) -> EntryRange<T> {
+        let blank = |index| Entry::new(LogId::new(term, 1, index), EntryPayload::Blank);
+        EntryRange::from_entries(indexes.map(blank).collect())
+    }
+
+    #[tokio::test]
+    async fn writes_that_an_installed_snapshot_covers_are_answered_at_once_and_later_ones_wait() {
+        let mut applier = applier();
+        let deadline = Timestamp::ZERO + Duration::from_secs(5);
+        let write = |index| {
+            let (tx, rx) = oneshot::channel();
+            (PendingWrite { log_id: LogId::new(1, 1, index), deadline, caller: WriteCaller::One(tx) }, rx)
+        };
+        let ((covered, mut told), (later, mut waits)) = (write(7), write(8));
+        applier.pending.push(vec![covered, later]);
+        install(&mut applier, LogId::new(2, 2, 7)).await.unwrap();
+        assert!(matches!(*told.try_recv().unwrap().unwrap_err(), WriteError::OutcomeUnknown { .. }));
+        assert!(waits.try_recv().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_does_not_follow_the_last_one_never_reaches_the_state_machine() {
+        let mut applier = applier();
+        applier.apply_batch(blanks(2, 0..5)).await.unwrap();
+        let (gap, repeated, older_leader) = (blanks(2, 6..8), blanks(2, 4..8), blanks(1, 5..8));
+        for entries in [gap, repeated, older_leader] {
+            let at_once = applier.apply_now(entries.clone()).unwrap_err();
+            let by_the_task = applier.apply_batch(entries).await.unwrap_err();
+            assert_eq!(at_once, by_the_task);
+            assert!(at_once.to_string().contains("do not follow what was applied last"), "{at_once}");
+        }
+        applier.apply_batch(blanks(2, 5..8)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_never_takes_the_state_back() {
+        let mut applier = applier();
+        applier.apply_batch(blanks(2, 0..5)).await.unwrap();
+        for last in [LogId::new(2, 1, 3), LogId::new(3, 1, 3), LogId::new(3, 1, 4), LogId::new(1, 1, 9)] {
+            install(&mut applier, last)
+                .await
+                .expect_err("it ends before the state, or is of another history");
+            assert_eq!(applier.machine.last_applied().await.unwrap(), Some(LogId::new(2, 1, 4)));
+        }
+        for last in [LogId::new(2, 1, 4), LogId::new(3, 1, 9)] {
+            install(&mut applier, last).await.unwrap();
+        }
+        applier.apply_batch(blanks(3, 10..11)).await.unwrap();
+    }
+}

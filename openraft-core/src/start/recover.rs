@@ -1,0 +1,106 @@
+//! Reads what the stores of a node contain at its start.
+
+use openraft_adapters::{
+    LogIdOf, LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
+};
+use openraft_engine::{LogId, LogIdOptionExt, RaftEntry as _, RestartState};
+
+use crate::StartError;
+
+/// Reads what the log store and the state machine contain, and checks that they fit together.
+pub(super) async fn recover<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    state_machine: &mut dyn RaftStateMachine<C>,
+) -> Result<RestartState<C::NodeId, C::Node>, StartError<C>> {
+    let applied = state_machine.last_applied().await?;
+    let snapshot = state_machine.current_snapshot().await?.map(|snapshot| snapshot.meta);
+    let found = log.log_state().await?;
+    let covered = snapshot.as_ref().and_then(|meta| meta.last_log_id);
+    if applied.next_index() < covered.next_index() {
+        return Err(StartError::BehindSnapshot { applied: applied.index(), snapshot: covered.index() });
+    }
+    let reaches = found.last_log_id.next_index().max(covered.next_index());
+    let begins = found.purged.next_index();
+    if applied.next_index() > reaches || begins > applied.next_index() {
+        return Err(StartError::Gap {
+            applied: applied.index(),
+            purged: found.purged.index(),
+            last: found.last_log_id.index(),
+        });
+    }
+    if let Some(applied) = applied
+        && let Some(logged) = logged_at(&found, applied.index).filter(|logged| *logged != applied)
+    {
+        // After a crash between the installation of a snapshot and the purge, the log may still have the entries that the
+        // snapshot has replaced. Those were never committed.
+        let committed = found.committed.filter(|hint| logged_at(&found, hint.index) == Some(*hint));
+        if covered != Some(applied) || applied.index < committed.max(found.purged).next_index() {
+            return Err(StartError::ForeignState { applied, logged });
+        }
+    }
+    Ok(RestartState {
+        vote: found.vote.vote,
+        promise_cap: found.vote.promise_cap,
+        purged: found.purged,
+        last_log_id: found.last_log_id,
+        leader_starts: found.leader_starts,
+        memberships: found.memberships,
+        committed_hint: found.committed,
+        log_bytes: found.log_bytes,
+        applied,
+        snapshot,
+    })
+}
+
+/// The log id at `index`, if the log has this entry or it is the last purged one.
+pub(super) fn logged_at<C: RaftTypeConfig>(log: &LogState<C>, index: u64) -> Option<LogIdOf<C>> {
+    let start = log.purged.iter().chain(&log.leader_starts).rfind(|start| start.index <= index)?;
+    (index < log.last_log_id.next_index()).then_some(LogId { leader_id: start.leader_id, index })
+}
+
+/// How many bytes of entries [`membership_at`] reads at once.
+const SCAN_BYTES: u64 = 1 << 20;
+
+/// The membership in force at the last applied entry.
+///
+/// The log store knows its last two memberships without a search. If both came after the last applied entry, an earlier
+/// one may be in force there. To find it, this reads the entries between the snapshot and the last applied one.
+/// `None`: one of those is damaged. The earlier of the last two memberships is committed, so it will be applied soon.
+pub(super) async fn membership_at<C: RaftTypeConfig>(
+    found: &RestartState<C::NodeId, C::Node>,
+    log: &dyn RaftLogStorage<C>,
+) -> Result<Option<StoredMembershipOf<C>>, StorageError> {
+    let snapshot = found.snapshot.as_ref();
+    let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
+    let end = found.applied.next_index();
+    let is_applied = |stored: &StoredMembershipOf<C>| stored.log_id.next_index() <= end;
+    // The log counts only behind the snapshot. An installed snapshot may have replaced it, and the engine has not dropped
+    // it yet: then it may state a membership that was never committed.
+    let logged = found.memberships.iter().rfind(|stored| is_applied(stored));
+    let logged = logged.filter(|stored| stored.log_id.next_index() > covered);
+    let mut membership = logged.or(snapshot.map(|meta| &meta.membership)).cloned().unwrap_or_default();
+    if found.memberships.len() < 2 || is_applied(&found.memberships[0]) {
+        return Ok(Some(membership));
+    }
+    let mut next = covered.max(found.purged.next_index());
+    while next < end {
+        let read = log.reader().read(next..end, SCAN_BYTES).await;
+        if read.is_err() && log.damaged().iter().any(|damaged| damaged.start < end && next < damaged.end) {
+            return Ok(None);
+        }
+        let entries = read.map_err(|error| {
+            StorageError::new(
+                format!("reading entries {next}..{end} for the membership stated in them"),
+                &error,
+            )
+        })?;
+        let stated = entries.iter().filter_map(|entry| Some((entry.log_id, entry.membership()?))).last();
+        if let Some((log_id, stated)) = stated {
+            membership = StoredMembershipOf::<C>::new(log_id, stated.clone());
+        }
+        next = entries.end_index().filter(|read| *read > next).ok_or_else(|| {
+            StorageError::message(format!("reading entries {next}..{end}"), "the log store returned none")
+        })?;
+    }
+    Ok(Some(membership))
+}
