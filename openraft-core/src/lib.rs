@@ -95,7 +95,7 @@ pub use error::{
 };
 pub use handle::trigger::Trigger;
 pub use handle::{Raft, RaftParts};
-pub use host::sleepers::Sleepers;
+pub use host::Sleepers;
 pub use inbox::message::ReadPolicy;
 pub use inbox::write_caller::WriteReply;
 pub use log::budget::{Reservation, SharedBudget};

@@ -34,14 +34,14 @@ impl Campaign {
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Delays the campaign that is due if too many other groups of this node campaign.
     pub(super) fn pace_campaign(&mut self, now: Timestamp) {
-        let Some(sleepers) = &self.sleepers else { return };
+        let Some(host) = &self.host else { return };
         if !self.engine.wants_to_campaign(now) {
             return;
         }
         // The last campaign has failed. Those who wait are next.
         let campaign = &mut self.work.campaign;
         campaign.ticket = None;
-        campaign.ticket = sleepers.campaigns().enter();
+        campaign.ticket = host.tickets.take();
         if campaign.ticket.is_some() {
             return;
         }
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         if campaign.waits.replace(now + ASK_AGAIN).is_none() {
             let inbox: Arc<dyn Candidate> = self.inbox.clone();
-            sleepers.campaigns().wait(Arc::downgrade(&inbox));
+            host.tickets.wait(Arc::downgrade(&inbox));
         }
         self.engine.delay_election(now, ASK_AGAIN);
     }

@@ -16,7 +16,6 @@ use openraft_replication::{
 use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
 use crate::apply::applier::StateMachineCommand;
-use crate::host::sleepers::Sleepers;
 use crate::inbox::message::RaftMsg;
 use crate::log::tail::Reached;
 use crate::observe::leadership::LeaderView;
@@ -213,7 +212,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if !self.work.commit_untold || self.work.replicate.is_some() {
             return;
         }
-        let limit = self.sleepers.as_ref().map(Sleepers::heartbeat_limit);
+        let limit = self.host.as_ref().map(|host| &host.heartbeat_limit);
         let due =
             *self.work.commit_due.get_or_insert_with(|| match limit.is_none_or(|limit| limit.allows(now)) {
                 true => now + COMMIT_TOLD_WITHIN,
@@ -229,7 +228,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// notice of a commit.
     fn spare_lag(&self, now: Timestamp) -> Duration {
         let interval = Duration::from_millis(self.config.heartbeat_interval_ms);
-        let is_busy = self.sleepers.as_ref().is_some_and(|sleepers| !sleepers.heartbeat_limit().allows(now));
+        let is_busy = self.host.as_ref().is_some_and(|host| !host.heartbeat_limit.allows(now));
         if is_busy { interval } else { interval.min(SPARE_LAG) }
     }
 

@@ -8,7 +8,6 @@ use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
-use crate::host::sleepers::Sleepers;
 use crate::observe::leadership::Headline;
 use crate::observe::metrics::{Updated, set};
 use crate::{Fatal, RaftMetrics};
@@ -101,7 +100,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.inbox.announce();
         }
         if revised {
-            self.sleepers.iter().for_each(Sleepers::raise_revision);
+            self.raise_revision();
+        }
+    }
+
+    fn raise_revision(&self) {
+        if let Some(host) = &self.host {
+            host.raise_revision();
         }
     }
 
@@ -148,6 +153,6 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 metrics.state = ServerState::Follower;
             }
         });
-        self.sleepers.iter().for_each(Sleepers::raise_revision);
+        self.raise_revision();
     }
 }

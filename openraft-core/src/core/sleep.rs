@@ -13,7 +13,7 @@ use super::reads::FollowerReads;
 use super::repair::Repair;
 use super::{PeerNetwork, RaftCore, Work, run_core};
 use crate::apply::pending_writes::PendingWrites;
-use crate::host::sleepers::Sleeper;
+use crate::host::sleeping::Sleeper;
 use crate::observe::leadership::{Headline, LeaderView};
 use crate::observe::state_hash::StateHashes;
 use crate::observe::write_times::Counted;
@@ -84,7 +84,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
     fn with_work<V>(self, change: impl FnOnce(W) -> V) -> RaftCore<C, V> {
         let Self { config, me, env, engine, budget, tail, log, reader, factory, last_snapshot, .. } = self;
         let Self { state_machine, metrics, requires_token, hooks, inbox, state_machine_done, .. } = self;
-        let Self { avoided, sleepers, fatal, work, .. } = self;
+        let Self { avoided, host, fatal, work, .. } = self;
         RaftCore {
             config,
             me,
@@ -102,7 +102,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
             hooks,
             inbox,
             state_machine_done,
-            sleepers,
+            host,
             fatal,
             last_snapshot,
             work: change(work),
@@ -113,7 +113,7 @@ impl<C: RaftTypeConfig, W> RaftCore<C, W> {
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Whether the core may sleep until its next deadline, unless something comes.
     pub(super) fn may_sleep(&self) -> bool {
-        self.sleepers.is_some()
+        self.host.is_some()
             && (self.engine.is_at_rest() || self.waits_to_campaign())
             && self.engine.damaged().is_none()
             && self.work.is_done()
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Called before a turn submits its entries. Only proposals count: after a start, every group appends an entry of its new leader, and
     /// thousands of them must not be awake at once.
     pub(super) fn stay_awake_after_write(&mut self, now: Timestamp) {
-        let Some((_, entries)) = self.work.append.as_ref().filter(|_| self.sleepers.is_some()) else {
+        let Some((_, entries)) = self.work.append.as_ref().filter(|_| self.host.is_some()) else {
             return;
         };
         if Tuning::AwakeAfterWrite.is_on()
@@ -146,13 +146,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// # Errors
     /// The core, if it must continue at once.
     pub(crate) fn sleep(self: Box<Self>, pause: Duration) -> Result<(), Box<Self>> {
-        let Some(sleepers) = self.sleepers.clone() else { return Err(self) };
+        let Some(host) = self.host.clone() else { return Err(self) };
         let inbox = self.inbox.clone();
         let slept = inbox.sleep(self, |core| {
             let core = Box::new(core.lie_down());
-            sleepers.add(core, pause.min(LONGEST)).map_err(|core| Box::new(core.get_up()))
+            host.sleeping.add(core, pause.min(LONGEST)).map_err(|core| Box::new(core.get_up()))
         });
-        sleepers.watch();
+        host.sleeping.watch();
         slept
     }
 

@@ -57,13 +57,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Lets the engine do what is due. Its regular heartbeats count in the node's [limit](crate::host::heartbeat_limit).
     fn handle_deadline(&mut self, now: Timestamp) -> Result<(), Fatal> {
         let ordered = self.work.sends_heartbeat();
-        if let Some(sleepers) = self.sleepers.as_ref().filter(|_| self.engine.is_leader()) {
-            self.engine.rest_early(!sleepers.heartbeat_limit().allows(now));
+        if let Some(host) = self.host.as_ref().filter(|_| self.engine.is_leader()) {
+            self.engine.rest_early(!host.heartbeat_limit.allows(now));
         }
         self.engine.handle_deadline(now);
         self.execute(None)?;
-        if let Some(sleepers) = self.sleepers.as_ref().filter(|_| !ordered && self.work.sends_heartbeat()) {
-            sleepers.heartbeat_limit().count(now);
+        if let Some(host) = self.host.as_ref().filter(|_| !ordered && self.work.sends_heartbeat()) {
+            host.heartbeat_limit.count(now);
         }
         Ok(())
     }

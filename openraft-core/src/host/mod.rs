@@ -1,5 +1,98 @@
-//! What the groups of one node share.
+//! `Host`: what the groups of one node share. Its public name is [`Sleepers`].
+//!
+//! `sleeping` keeps the cores of idle groups. `tickets` limits how many groups campaign at the same time, and `heartbeat_limit`
+//! how many heartbeats they send.
 
 pub(crate) mod heartbeat_limit;
-pub(crate) mod sleepers;
+pub(crate) mod sleeping;
 pub(crate) mod tickets;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use openraft_adapters::Env;
+
+use crate::Config;
+use heartbeat_limit::HeartbeatLimit;
+use sleeping::SleepingCores;
+use tickets::Tickets;
+
+/// What the groups of one node share.
+pub(crate) struct Host {
+    pub(crate) sleeping: SleepingCores,
+    pub(crate) tickets: Tickets,
+    pub(crate) heartbeat_limit: HeartbeatLimit,
+    /// The configuration of the group that was started last.
+    config: Mutex<Option<Arc<Config>>>,
+    /// See [`Sleepers::revision`].
+    revision: AtomicU64,
+}
+
+impl Host {
+    pub(crate) fn raise_revision(&self) {
+        self.revision.fetch_add(1, Ordering::Release);
+    }
+
+    /// Groups with the same configuration have it only once in memory.
+    pub(crate) fn share(&self, config: Config) -> Arc<Config> {
+        let mut last = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            Some(last) if **last == config => last.clone(),
+            _ => last.insert(Arc::new(config)).clone(),
+        }
+    }
+}
+
+/// What the groups of one node share. It keeps those that have nothing to do, so that they need no task, and limits the campaigns
+/// and heartbeats of all of them. Pass it to [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
+#[derive(Clone)]
+pub struct Sleepers(pub(crate) Arc<Host>);
+
+impl std::fmt::Debug for Sleepers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sleepers").field("count", &self.count()).finish()
+    }
+}
+
+impl Sleepers {
+    /// By default, this many groups of a node campaign at the same time.
+    pub const CAMPAIGNS_AT_ONCE: usize = 64;
+    /// By default, the groups of a node send this many heartbeats in a second before they leave out some.
+    pub const HEARTBEATS_PER_SECOND: u32 = 1_000;
+
+    /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these groups campaign at the same
+    /// time.
+    pub fn new(env: Env) -> Self {
+        Self::with_campaigns(env, Self::CAMPAIGNS_AT_ONCE)
+    }
+
+    /// Like [`new`](Self::new), with another limit on campaigns at the same time.
+    pub fn with_campaigns(env: Env, at_once: usize) -> Self {
+        Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
+    }
+
+    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second. If the groups send more
+    /// together, they leave out notices of commits, idle ones rest early, and followers that a quorum does not need get fewer appends.
+    /// They still send every heartbeat that a leader needs.
+    pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
+        Self(Arc::new(Host {
+            sleeping: SleepingCores::new(env),
+            config: Mutex::default(),
+            tickets: Tickets::new(campaigns_at_once),
+            heartbeat_limit: HeartbeatLimit::new(heartbeats_per_second),
+            revision: AtomicU64::new(0),
+        }))
+    }
+
+    /// How many groups sleep now.
+    pub fn count(&self) -> usize {
+        self.0.sleeping.count()
+    }
+
+    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another leader, role or
+    /// membership, a removal, the end of the replica, or a follower that has begun or ceased to answer. Writes do not change it.
+    /// Read it before you look at all groups: while it stays the same, you need not look again.
+    pub fn revision(&self) -> u64 {
+        self.0.revision.load(Ordering::Acquire)
+    }
+}

@@ -1,4 +1,4 @@
-//! `Campaigns`: only some groups of a node campaign at the same time.
+//! `Tickets`: only some groups of a node campaign at the same time.
 //!
 //! After a restart, thousands of groups are without a leader. If all campaigned at once, messages would take longer than the
 //! election timeout, and leaders would lose their followers as soon as they are elected. So a core needs a [`Ticket`] to campaign.
@@ -16,38 +16,38 @@ pub(crate) trait Candidate: Send + Sync {
     fn invite(&self, ticket: Ticket) -> Result<(), Ticket>;
 }
 
-/// The campaigns of one node. Clones are the same.
+/// The tickets of one node. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct Campaigns(Arc<Mutex<Tickets>>);
+pub(crate) struct Tickets(Arc<Mutex<TicketQueue>>);
 
-struct Tickets {
+struct TicketQueue {
     free: usize,
     /// In the order in which they came.
     waiting: VecDeque<Weak<dyn Candidate>>,
 }
 
 /// The right to campaign. Another core gets it when this is dropped.
-pub(crate) struct Ticket(Option<Campaigns>);
+pub(crate) struct Ticket(Option<Tickets>);
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(campaigns) = self.0.take() {
-            campaigns.pass_on();
+        if let Some(tickets) = self.0.take() {
+            tickets.pass_on();
         }
     }
 }
 
-impl Campaigns {
-    pub(crate) fn new(tickets: usize) -> Self {
-        Self(Arc::new(Mutex::new(Tickets { free: tickets.max(1), waiting: VecDeque::new() })))
+impl Tickets {
+    pub(crate) fn new(count: usize) -> Self {
+        Self(Arc::new(Mutex::new(TicketQueue { free: count.max(1), waiting: VecDeque::new() })))
     }
 
-    fn state(&self) -> MutexGuard<'_, Tickets> {
+    fn state(&self) -> MutexGuard<'_, TicketQueue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A ticket, if one is free.
-    pub(crate) fn enter(&self) -> Option<Ticket> {
+    pub(crate) fn take(&self) -> Option<Ticket> {
         let mut state = self.state();
         state.free = state.free.checked_sub(1)?;
         Some(Ticket(Some(self.clone())))
@@ -99,10 +99,10 @@ mod tests {
     }
 
     impl Group {
-        fn wait(campaigns: &Campaigns, ended: bool) -> Arc<Self> {
+        fn wait(tickets: &Tickets, ended: bool) -> Arc<Self> {
             let group = Arc::new(Self { ended, ..Self::default() });
             let waiting: Arc<dyn Candidate> = group.clone();
-            campaigns.wait(Arc::downgrade(&waiting));
+            tickets.wait(Arc::downgrade(&waiting));
             group
         }
 
@@ -114,18 +114,18 @@ mod tests {
 
     #[test]
     fn a_ticket_goes_to_whoever_has_waited_longest_and_is_still_there() {
-        let campaigns = Campaigns::new(2);
-        let (first, second) = (campaigns.enter().unwrap(), campaigns.enter().unwrap());
-        assert!(campaigns.enter().is_none());
-        let ended: Vec<_> = (0..100_000).map(|_| Group::wait(&campaigns, true)).collect();
-        drop(Group::wait(&campaigns, false));
-        let (third, fourth) = (Group::wait(&campaigns, false), Group::wait(&campaigns, false));
+        let tickets = Tickets::new(2);
+        let (first, second) = (tickets.take().unwrap(), tickets.take().unwrap());
+        assert!(tickets.take().is_none());
+        let ended: Vec<_> = (0..100_000).map(|_| Group::wait(&tickets, true)).collect();
+        drop(Group::wait(&tickets, false));
+        let (third, fourth) = (Group::wait(&tickets, false), Group::wait(&tickets, false));
         drop(first);
         assert!(third.ticket.lock().unwrap().is_some() && fourth.ticket.lock().unwrap().is_none());
-        assert!(campaigns.enter().is_none(), "the ticket is taken again");
+        assert!(tickets.take().is_none(), "the ticket is taken again");
         assert!(third.leave() && fourth.leave(), "the ticket went on");
         drop((second, ended));
-        let tickets = [campaigns.enter(), campaigns.enter()];
-        assert!(tickets.iter().all(Option::is_some) && campaigns.enter().is_none(), "no ticket was lost");
+        let both = [tickets.take(), tickets.take()];
+        assert!(both.iter().all(Option::is_some) && tickets.take().is_none(), "no ticket was lost");
     }
 }

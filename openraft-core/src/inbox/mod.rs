@@ -21,7 +21,7 @@ use std::task::{Context, Poll, Waker};
 use openraft_adapters::{RaftTypeConfig, StorageError};
 use tokio::sync::Notify;
 
-use crate::host::sleepers::Bed;
+use crate::host::sleeping::Bed;
 use crate::host::tickets::{Candidate, Ticket};
 use crate::inbox::message::{ClientWriteRequest, Notification, RaftMsg};
 

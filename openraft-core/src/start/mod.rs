@@ -20,7 +20,7 @@ use crate::apply::chunks::Batches;
 use crate::apply::pending_writes::PendingWrites;
 use crate::core::{RaftCore, Work, run_core};
 use crate::handle::HandleState;
-use crate::host::sleepers::Sleepers;
+use crate::host::Sleepers;
 use crate::inbox::gate::Gate;
 use crate::inbox::{Inbox, Owned};
 use crate::log::budget::{Budget, SharedBudget};
@@ -134,8 +134,9 @@ impl<C: RaftTypeConfig> Raft<C> {
             tracing::info!(id = %me.node_id, "the log names an earlier store of this node; waiting for newer entries");
         }
 
-        let config = match &sleepers {
-            Some(sleepers) => sleepers.share(config),
+        let host = sleepers.map(|sleepers| sleepers.0);
+        let config = match &host {
+            Some(host) => host.share(config),
             None => Arc::new(config),
         };
         let budget = Arc::new(Budget::new(config.memory_budget_bytes, shared));
@@ -188,7 +189,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             hooks: hooks.clone(),
             inbox: Owned(inbox.clone()),
             state_machine_done,
-            sleepers,
+            host,
             fatal: fatal.clone(),
             last_snapshot: last_snapshot.clone(),
             work,

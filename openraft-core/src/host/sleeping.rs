@@ -1,21 +1,16 @@
-//! `Sleepers`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands of idle groups.
+//! `SleepingCores`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands of idle groups.
 //!
-//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `Sleepers` then
+//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `SleepingCores` then
 //! keeps its engine, and drops only empty buffers and the tasks of its followers. The core's [`Inbox`](crate::inbox::Inbox)
 //! knows where it is. The next message or deadline wakes the core: it gets a task again, and continues.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft_adapters::Env;
 use openraft_engine::Timestamp;
 use tokio::sync::Notify;
-
-use crate::Config;
-use crate::host::heartbeat_limit::HeartbeatLimit;
-use crate::host::tickets::Campaigns;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);
@@ -27,21 +22,15 @@ pub(crate) trait Sleeper: Send {
     fn wake(self: Box<Self>);
 }
 
-/// Keeps the groups of one node that have nothing to do, so that they need no task. Pass it to
-/// [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
+/// The sleeping cores of one node. Clones are the same.
 #[derive(Clone)]
-pub struct Sleepers(Arc<Inner>);
+pub(crate) struct SleepingCores(Arc<TableAndTimer>);
 
-struct Inner {
+struct TableAndTimer {
     env: Env,
     beds: Mutex<Beds>,
     /// Wakes the timer task when its next deadline may have changed.
     changed: Notify,
-    /// The configuration of the group that was started last.
-    config: Mutex<Option<Arc<Config>>>,
-    campaigns: Campaigns,
-    heartbeat_limit: HeartbeatLimit,
-    revision: AtomicU64,
 }
 
 #[derive(Default)]
@@ -57,7 +46,7 @@ struct Beds {
 
 /// Where a sleeper is found.
 pub(crate) struct Bed {
-    sleepers: Sleepers,
+    sleepers: SleepingCores,
     at: (Timestamp, u64),
 }
 
@@ -78,75 +67,13 @@ impl Bed {
     }
 }
 
-impl std::fmt::Debug for Sleepers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sleepers").field("count", &self.count()).finish()
-    }
-}
-
-impl Sleepers {
-    /// By default, this many groups of a node campaign at the same time.
-    pub const CAMPAIGNS_AT_ONCE: usize = 64;
-    /// By default, the groups of a node send this many heartbeats in a second before they leave out some.
-    pub const HEARTBEATS_PER_SECOND: u32 = 1_000;
-
-    /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these groups campaign at the same
-    /// time.
-    pub fn new(env: Env) -> Self {
-        Self::with_campaigns(env, Self::CAMPAIGNS_AT_ONCE)
+impl SleepingCores {
+    pub(super) fn new(env: Env) -> Self {
+        Self(Arc::new(TableAndTimer { env, beds: Mutex::default(), changed: Notify::new() }))
     }
 
-    /// Like [`new`](Self::new), with another limit on campaigns at the same time.
-    pub fn with_campaigns(env: Env, at_once: usize) -> Self {
-        Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
-    }
-
-    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second. If the groups send more
-    /// together, they leave out notices of commits, idle ones rest early, and followers that a quorum does not need get fewer appends.
-    /// They still send every heartbeat that a leader needs.
-    pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
-        Self(Arc::new(Inner {
-            env,
-            beds: Mutex::default(),
-            changed: Notify::new(),
-            config: Mutex::default(),
-            campaigns: Campaigns::new(campaigns_at_once),
-            heartbeat_limit: HeartbeatLimit::new(heartbeats_per_second),
-            revision: AtomicU64::new(0),
-        }))
-    }
-
-    /// How many groups sleep now.
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.beds().sleeping.len()
-    }
-
-    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another leader, role or
-    /// membership, a removal, the end of the replica, or a follower that has begun or ceased to answer. Writes do not change it.
-    /// Read it before you look at all groups: while it stays the same, you need not look again.
-    pub fn revision(&self) -> u64 {
-        self.0.revision.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn raise_revision(&self) {
-        self.0.revision.fetch_add(1, Ordering::Release);
-    }
-
-    /// Groups with the same configuration have it only once in memory.
-    pub(crate) fn share(&self, config: Config) -> Arc<Config> {
-        let mut last = self.0.config.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*last {
-            Some(last) if **last == config => last.clone(),
-            _ => last.insert(Arc::new(config)).clone(),
-        }
-    }
-
-    pub(crate) fn campaigns(&self) -> &Campaigns {
-        &self.0.campaigns
-    }
-
-    pub(crate) fn heartbeat_limit(&self) -> &HeartbeatLimit {
-        &self.0.heartbeat_limit
     }
 
     fn beds(&self) -> MutexGuard<'_, Beds> {
@@ -197,7 +124,7 @@ impl Sleepers {
 /// The task that wakes sleepers at their deadlines. If it is dropped while it runs, so are the sleepers, like the tasks of the
 /// groups that are awake.
 struct Watch {
-    sleepers: Sleepers,
+    sleepers: SleepingCores,
     /// Nobody sleeps any more.
     done: bool,
 }
@@ -247,6 +174,8 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
 
     /// Adds its number when it wakes, and 100 when it is dropped asleep.
@@ -267,7 +196,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_wakes_once_at_its_deadline_or_before() {
         let (env, sum) = (Env::tokio(), Arc::<AtomicU64>::default());
-        let sleepers = Sleepers::new(env.clone());
+        let sleepers = SleepingCores::new(env.clone());
         let lie_down = |number, secs| {
             let bed = sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(secs));
             sleepers.watch();
@@ -292,7 +221,7 @@ mod tests {
     fn when_the_runtime_ends_nobody_sleeps_on() {
         let sum = Arc::<AtomicU64>::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let sleepers = runtime.block_on(async { Sleepers::new(Env::tokio()) });
+        let sleepers = runtime.block_on(async { SleepingCores::new(Env::tokio()) });
         let lie_down = |number| sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(10));
         assert!(lie_down(1).is_ok());
         sleepers.watch();
