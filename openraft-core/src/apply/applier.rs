@@ -13,7 +13,7 @@ use openraft_adapters::{
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use tokio::sync::oneshot;
 
-use super::chunks::Batches;
+use super::chunks::Chunks;
 use super::pending_writes::PendingWrites;
 use crate::inbox::Inbox;
 use crate::inbox::message::Notification;
@@ -51,7 +51,7 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) in_use: bool,
     /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
     pub(crate) missing: Option<u64>,
-    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here, because the state may
+    /// The last entry whose effect is in the state. Chunks and snapshots are checked against it here, because the state may
     /// have moved on since the engine ordered them.
     pub(crate) applied: Option<LogIdOf<C>>,
     /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a damaged entry,
@@ -61,7 +61,7 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) env: Env,
     pub(crate) inbox: Arc<Inbox<C>>,
     pub(crate) pending: PendingWrites<C>,
-    pub(crate) batches: Batches,
+    pub(crate) chunks: Chunks,
     /// The task that builds a snapshot. It is aborted when the node stops.
     pub(crate) builder: Option<TaskHandle>,
     /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits until all
@@ -139,7 +139,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         let mut next = since;
         let in_tail = tail.first_index().unwrap_or(upto.index + 1);
         while next < in_tail {
-            let read = self.log.read_intact(next..in_tail, self.batches.max_bytes).await.map_err(|error| {
+            let read = self.log.read_intact(next..in_tail, self.chunks.max_bytes).await.map_err(|error| {
                 StorageError::new(format!("reading entries {next}..{in_tail} to apply them"), &error)
             });
             let Intact::Entries(entries) = read? else {
@@ -161,7 +161,7 @@ impl<C: RaftTypeConfig> Applier<C> {
             let action = format!("applying from index {next}");
             return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
         };
-        for batch in self.batches.cut(entries) {
+        for batch in self.chunks.cut(entries) {
             self.apply_batch(batch).await?;
         }
         Ok(last.index + 1)
@@ -172,7 +172,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     pub(super) fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
-        let at_once = Tuning::ApplyNow.is_on() && self.batches.is_one(&entries) && !content.in_sessions;
+        let at_once = Tuning::ApplyNow.is_on() && self.chunks.is_one(&entries) && !content.in_sessions;
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
         self.applied(&entries, content, Replies::Plain(replies?.into_iter()))?;
@@ -237,7 +237,7 @@ impl<C: RaftTypeConfig> Applier<C> {
             }
         }
         self.inbox.notify(Notification::Applied { log_id: last });
-        if self.batches.is_hashed(last.index)
+        if self.chunks.is_hashed(last.index)
             && let Some(hash) = self.machine.state_hash()
         {
             let own = StateHash { index: last.index, hash };
@@ -377,7 +377,7 @@ mod tests {
             env: Env::tokio(),
             inbox: Inbox::new(),
             pending: PendingWrites::new(),
-            batches: Batches { max_bytes: 1 << 20, state_hash_every: None },
+            chunks: Chunks { max_bytes: 1 << 20, state_hash_every: None },
             builder: None,
             using: Arc::new(oneshot::channel().0),
         }

@@ -1,18 +1,18 @@
-//! `Batches`: cuts entries into batches for the state machine, by weight and at the indexes where all nodes hash their
+//! `Chunks`: cuts entries into batches for the state machine, by weight and at the indexes where all nodes hash their
 //! state.
 
 use openraft_adapters::{EntryRange, RaftTypeConfig};
 
 /// The limits of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Batches {
+pub(crate) struct Chunks {
     /// The largest weight of a batch, in bytes. A single entry may weigh more.
     pub(crate) max_bytes: u64,
     /// A batch ends at every index that is a multiple of this.
     pub(crate) state_hash_every: Option<u64>,
 }
 
-impl Batches {
+impl Chunks {
     /// Whether the state is hashed after the entry at `index` was applied. The answer is the same on every node.
     pub(crate) fn is_hashed(&self, index: u64) -> bool {
         self.state_hash_every.is_some_and(|every| index.is_multiple_of(every))
@@ -70,10 +70,10 @@ mod tests {
         all
     }
 
-    fn ends(batches: Batches, entries: EntryRange<T>) -> Vec<u64> {
-        let whole = batches.is_one(&entries);
+    fn ends(chunks: Chunks, entries: EntryRange<T>) -> Vec<u64> {
+        let whole = chunks.is_one(&entries);
         let ends: Vec<u64> =
-            batches.cut(entries).map(|batch| batch.last_log_id().expect("never empty").index).collect();
+            chunks.cut(entries).map(|batch| batch.last_log_id().expect("never empty").index).collect();
         assert!(!whole || ends.len() <= 1, "`is_one` is true, but the batches end at {ends:?}");
         ends
     }
@@ -81,18 +81,18 @@ mod tests {
     #[test]
     fn a_batch_weighs_no_more_than_the_limit_unless_it_is_one_entry() {
         let one = run(&[100]).weight();
-        let batches = Batches { max_bytes: 2 * one, state_hash_every: None };
-        assert_eq!(ends(batches, run(&[100, 100, 100, 5_000, 100, 10])), [2, 3, 4, 6]);
-        assert_eq!(ends(batches, run(&[100, 100])), [2]);
-        assert!(ends(batches, EntryRange::empty()).is_empty());
+        let chunks = Chunks { max_bytes: 2 * one, state_hash_every: None };
+        assert_eq!(ends(chunks, run(&[100, 100, 100, 5_000, 100, 10])), [2, 3, 4, 6]);
+        assert_eq!(ends(chunks, run(&[100, 100])), [2]);
+        assert!(ends(chunks, EntryRange::empty()).is_empty());
     }
 
     #[test]
     fn a_batch_ends_wherever_the_state_is_hashed() {
-        let batches = Batches { max_bytes: u64::MAX, state_hash_every: Some(3) };
-        assert_eq!(ends(batches, run(&[1; 10])), [3, 6, 9, 10]);
-        assert_eq!(ends(batches, run(&[1; 10]).slice(3..7)), [3, 6]);
-        let every = (0..10).filter(|index| batches.is_hashed(*index));
+        let chunks = Chunks { max_bytes: u64::MAX, state_hash_every: Some(3) };
+        assert_eq!(ends(chunks, run(&[1; 10])), [3, 6, 9, 10]);
+        assert_eq!(ends(chunks, run(&[1; 10]).slice(3..7)), [3, 6]);
+        let every = (0..10).filter(|index| chunks.is_hashed(*index));
         assert_eq!(every.collect::<Vec<_>>(), [0, 3, 6, 9]);
     }
 }

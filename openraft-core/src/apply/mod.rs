@@ -249,7 +249,7 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
         if let Err(error) = &read {
             tracing::error!(%error, "the snapshot cannot be read: another one is built");
             // Sending fails only if the core has ended.
-            let _ = self.inbox.send(RaftMsg::BuildSnapshot { is_damaged: true });
+            let _ = self.inbox.send(RaftMsg::SnapshotDamaged);
         }
         read
     }

@@ -17,7 +17,7 @@ use super::{PeerNetwork, RaftCore, Replicate, Replication};
 use crate::Fatal;
 use crate::apply::applier::StateMachineCommand;
 use crate::inbox::message::RaftMsg;
-use crate::log::tail::Reached;
+use crate::log::tail::LogProgress;
 use crate::observe::leadership::LeaderView;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     let input = input.expect("the engine appends only what it was just given");
                     let entries = input.slice(first..last.index + 1);
                     accepted += entries.weight();
-                    self.work.journeys.begin(self.me.node_id, &entries);
+                    self.work.spans.begin(self.me.node_id, &entries);
                     self.append(io, entries);
                 }
                 Command::AppendOwnEntry { io, log_id, payload } => {
@@ -82,7 +82,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 Command::SaveCommitted { committed } => self.log.save_committed(committed),
                 Command::LeaderCommit { since, upto } | Command::FollowerCommit { since, upto } => {
-                    self.work.journeys.committed(upto.index + 1);
+                    self.work.spans.committed(upto.index + 1);
                     let since = self.work.apply.map_or(since, |(earlier, _)| earlier);
                     self.work.apply = Some((since, upto));
                 }
@@ -119,10 +119,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or applied something,
     /// and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn tell_hooks(&mut self) {
-        let standing = LeaderView::of(&self.engine);
-        if standing != self.work.standing {
-            self.work.standing = standing;
-            self.hooks.tell(standing);
+        let leader_view = LeaderView::of(&self.engine);
+        if leader_view != self.work.leader_view {
+            self.work.leader_view = leader_view;
+            self.hooks.tell(leader_view);
         }
     }
 
@@ -179,7 +179,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             (self.work.commit_untold, self.work.commit_due) = (false, None);
             self.tell_followers(now, replicate);
         }
-        self.work.undecided = self.tail.advance(Reached {
+        self.work.undecided = self.tail.advance(LogProgress {
             flushed: self.engine.flushed().next_index(),
             committed: self.engine.committed().next_index(),
             applied: self.engine.applied().next_index(),

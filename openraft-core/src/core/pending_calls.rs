@@ -6,7 +6,7 @@
 pub(super) struct PendingCalls<T> {
     places: Vec<CallSlot<T>>,
     free: Vec<u32>,
-    /// How often places were used that are no longer in the table, at most.
+    /// The first generation of new slots, so that old tokens never match.
     earlier: u32,
 }
 

@@ -8,7 +8,7 @@ use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
-use crate::observe::leadership::Headline;
+use crate::observe::leadership::UrgentMetrics;
 use crate::observe::metrics::{Updated, set};
 use crate::{Fatal, RaftMetrics};
 
@@ -63,22 +63,22 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Publishes the metrics that have changed. A new leader or membership is published at once. The other metrics are
     /// published at intervals, because a busy core in memory would otherwise spend much of its time on them.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
-        let headline = Headline::of(&self.engine, self.work.standing);
+        let urgent = UrgentMetrics::of(&self.engine, self.work.leader_view);
         let interval = Duration::from_millis(self.config.metrics_interval_ms);
         let beat = self.work.published_at + interval;
-        if headline == self.work.headline && now < beat {
+        if urgent == self.work.urgent && now < beat {
             self.work.metrics_due = Some(beat);
             return;
         }
-        let event = headline != self.work.headline;
+        let event = urgent != self.work.urgent;
         if event {
-            self.requires_token.store(headline.requires_token, Ordering::Release);
+            self.requires_token.store(urgent.requires_token, Ordering::Release);
         }
         // Intervals in which nothing was published are saved for the next turns.
         let saved = if Tuning::SavedIntervals.is_on() { SAVED_INTERVALS } else { 0 };
         let unused = now.since(beat).saturating_sub(interval.saturating_mul(saved));
         self.work.published_at = (beat + unused).min(now);
-        (self.work.headline, self.work.metrics_due) = (headline, None);
+        (self.work.urgent, self.work.metrics_due) = (urgent, None);
         // Ask the network before the metrics are locked, because an adapter may read them.
         for (_, peer) in self.work.networks.iter_mut() {
             peer.known_version = peer.network.known_version();

@@ -41,7 +41,7 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     /// The number of the last question.
     number: u64,
     /// The members that could not help since the last repair or pause.
-    asked: BTreeMap<C::NodeId, Vain>,
+    asked: BTreeMap<C::NodeId, NoEntry>,
     /// How often a member was asked for its snapshot.
     fetches: usize,
     /// The state machine waits before this entry.
@@ -80,7 +80,7 @@ impl Drop for Fetching {
 
 /// Why a member has given no entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Vain {
+enum NoEntry {
     /// It runs an earlier release, or its network cannot do this.
     Unsupported,
     /// It has purged the entry.
@@ -238,7 +238,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         // `false` comes before `true`.
         let next = others.min_by_key(|(id, _)| (Some(**id) != leader, **id));
         let Some(donor) = next.map(|(id, _)| *id).and_then(|id| self.donor(id)) else {
-            return self.asked_in_vain(now, damaged.start, cause);
+            return self.no_member_has_sent(now, damaged.start, cause);
         };
         let request = ReadLogRequest {
             from: self.me,
@@ -270,10 +270,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// No member has given the entry `first`.
-    fn asked_in_vain(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
+    fn no_member_has_sent(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
         let is_applied = first < self.engine.applied().next_index();
         let repair = &mut self.work.repair;
-        if !is_applied && repair.asked.values().all(|vain| *vain == Vain::Unsupported) {
+        if !is_applied && repair.asked.values().all(|why| *why == NoEntry::Unsupported) {
             // No member can ever send the entry. Continue as with a store that cannot be repaired.
             if repair.stopped_at.is_some() {
                 return Err(Fatal::Storage(cause));
@@ -301,7 +301,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn fetch_snapshot(&mut self, first: u64) {
         let repair = &mut self.work.repair;
         let purged: Vec<_> =
-            repair.asked.iter().filter(|(_, vain)| **vain == Vain::Purged).map(|(id, _)| *id).collect();
+            repair.asked.iter().filter(|(_, why)| **why == NoEntry::Purged).map(|(id, _)| *id).collect();
         let Some(turn) = repair.fetches.checked_rem(purged.len()) else { return };
         repair.fetches += 1;
         let Some(donor) = self.donor(purged[turn]) else { return };
@@ -336,7 +336,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if number != repair.number {
             return;
         }
-        let vain = match answer {
+        let why = match answer {
             Ok(LogPart::Entries(entries)) => {
                 let own = self.own(entries);
                 if !own.is_empty() {
@@ -346,14 +346,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     self.work.repair.step = Step::Stores { from, entries };
                     return self.log.repair(own, IoFlushed::new(done));
                 }
-                Vain::Missing
+                NoEntry::Missing
             }
-            Ok(LogPart::Purged) => Vain::Purged,
-            Err(NetworkError::Refused { .. }) => Vain::Unsupported,
-            Ok(LogPart::Missing) | Err(_) => Vain::Missing,
+            Ok(LogPart::Purged) => NoEntry::Purged,
+            Err(NetworkError::Refused { .. }) => NoEntry::Unsupported,
+            Ok(LogPart::Missing) | Err(_) => NoEntry::Missing,
         };
         let repair = &mut self.work.repair;
-        repair.asked.insert(from, vain);
+        repair.asked.insert(from, why);
         repair.step = Step::None;
     }
 

@@ -14,9 +14,9 @@ use super::repair::Repair;
 use super::{PeerNetwork, RaftCore, Work, run_core};
 use crate::apply::pending_writes::PendingWrites;
 use crate::host::sleeping::Sleeper;
-use crate::observe::leadership::{Headline, LeaderView};
+use crate::observe::leadership::{LeaderView, UrgentMetrics};
 use crate::observe::state_hash::StateHashes;
-use crate::observe::write_times::Counted;
+use crate::observe::write_times::WriteCounters;
 
 /// The longest sleep, for a core without a deadline.
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -36,7 +36,7 @@ pub(super) struct Kept<C: RaftTypeConfig> {
     networks: LiteMap<C::NodeId, PeerNetwork<C>>,
     version: Option<ClusterVersion>,
     published_at: Timestamp,
-    times: Counted,
+    times: WriteCounters,
     state_hashes: Option<Box<StateHashes<C>>>,
     campaign: Campaign,
     repair: Option<Box<Repair<C>>>,
@@ -149,14 +149,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let Some(host) = self.host.clone() else { return Err(self) };
         let inbox = self.inbox.clone();
         let slept = inbox.sleep(self, |core| {
-            let core = Box::new(core.lie_down());
-            host.sleeping.add(core, pause.min(LONGEST)).map_err(|core| Box::new(core.get_up()))
+            let core = Box::new(core.suspend());
+            host.sleeping.add(core, pause.min(LONGEST)).map_err(|core| Box::new(core.resume()))
         });
         host.sleeping.watch();
         slept
     }
 
-    fn lie_down(mut self) -> RaftCore<C, Kept<C>> {
+    fn suspend(mut self) -> RaftCore<C, Kept<C>> {
         self.engine.shrink();
         self.tail.clear();
         self.state_machine.share(self.engine.membership());
@@ -166,9 +166,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
-    fn get_up(self) -> RaftCore<C> {
-        let standing = LeaderView::of(&self.engine);
-        let headline = Headline::of(&self.engine, standing);
+    fn resume(self) -> RaftCore<C> {
+        let leader_view = LeaderView::of(&self.engine);
+        let urgent = UrgentMetrics::of(&self.engine, leader_view);
         let mut core = self.with_work(|kept| Work {
             responders: PendingCalls::after(kept.calls),
             follower_reads: FollowerReads::after(kept.questions),
@@ -179,8 +179,8 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
             state_hashes: kept.state_hashes.map(|hashes| *hashes).unwrap_or_default(),
             campaign: kept.campaign,
             repair: kept.repair.map(|repair| *repair).unwrap_or_default(),
-            standing,
-            headline,
+            leader_view,
+            urgent,
             ..Work::new(kept.pending, kept.times)
         });
         for target in core.engine.replications() {
@@ -196,7 +196,7 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
 
 impl<C: RaftTypeConfig> Sleeper for RaftCore<C, Kept<C>> {
     fn wake(self: Box<Self>) {
-        let core = Box::new(self.get_up());
+        let core = Box::new(self.resume());
         let env = core.env.clone();
         env.spawn("raft-core", run_core(core));
     }

@@ -12,8 +12,8 @@ use tokio::task::coop;
 use super::pending_calls::NOBODY;
 use super::respond::Responder;
 use super::{End, RaftCore};
-use crate::inbox::message::{Notification, RaftMsg, Triggered};
-use crate::inbox::{Awaited, Closed, Waiting};
+use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
+use crate::inbox::{Awaited, Closed, Queues};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
 
 /// If its next deadline is at least this far away, a core frees its empty buffers.
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Awaited {
             // If writes are traced, the core must note the time of the flush at once.
             flush: self.engine.awaits_flush()
-                || self.work.journeys.are_followed()
+                || self.work.spans.any_is_open()
                 || !Tuning::NoWakeForFlush.is_on(),
             // Reports wait only between a commit and its notice: that is when the slower followers answer.
             reports: self.work.commit_due.is_none()
@@ -144,7 +144,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.inbox.shrink();
         self.work.stopwatch.stop();
         if self.work.taken.is_empty() {
-            self.work.taken = Waiting::default();
+            self.work.taken = Queues::default();
         }
         if !self.engine.has_commands() {
             self.work.commands = Vec::new();
@@ -184,14 +184,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Notification::LogFlushed { io, result } => {
                 result?;
                 self.engine.handle_log_flushed(now, io);
-                self.work.journeys.durable(self.engine.flushed().next_index());
+                self.work.spans.durable(self.engine.flushed().next_index());
             }
             Notification::Applied { log_id } => {
                 if self.engine.is_leader() {
                     let before = self.engine.applied().next_index();
                     self.work.answered = (log_id.index + 1).saturating_sub(before) as usize;
                 }
-                self.work.journeys.applied(log_id.index + 1);
+                self.work.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
                 // The hooks must learn when the leader has applied its first entry, although the engine orders nothing
                 // then.
@@ -199,7 +199,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::StateHashed { own } => {
                 let mismatch = self.work.state_hashes.note_own(own);
-                self.alarm(mismatch);
+                self.log_hash_mismatch(mismatch);
             }
             Notification::SnapshotBuilt { result: Ok(meta) } => {
                 tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
@@ -252,19 +252,22 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 // Compare only with the hash of the leader that this node follows.
                 if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
                     let mismatch = self.work.state_hashes.note_leaders(leader, leaders);
-                    self.alarm(mismatch);
+                    self.log_hash_mismatch(mismatch);
                 }
             }
             RaftMsg::TimeoutNow { request, tx } => {
                 let token = self.token(Responder::TimeoutNow(tx));
                 self.engine.handle_timeout_now(now, token, request);
             }
-            RaftMsg::ChangeMembership { change, preconditions, force, tx } => {
+            RaftMsg::ChangeMembership { change, preconditions, check, tx } => {
                 let token = self.token(Responder::Membership(tx));
-                if force {
-                    self.engine.force_membership_change(now, token, &change, &preconditions);
-                } else {
-                    self.engine.change_membership(now, token, &change, &preconditions);
+                match check {
+                    VoterCheck::Required => {
+                        self.engine.change_membership(now, token, &change, &preconditions)
+                    }
+                    VoterCheck::Skipped => {
+                        self.engine.force_membership_change(now, token, &change, &preconditions)
+                    }
                 }
             }
             RaftMsg::RaiseVersion { to, tx } => {
@@ -295,10 +298,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
             RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),
             RaftMsg::SnapshotWanted { by } => self.send_snapshot_to(by),
-            RaftMsg::BuildSnapshot { is_damaged: true } => {
+            RaftMsg::SnapshotDamaged => {
                 self.engine.replace_snapshot();
             }
-            RaftMsg::BuildSnapshot { is_damaged: false } => {
+            RaftMsg::BuildSnapshot => {
                 self.engine.trigger_snapshot();
             }
             RaftMsg::Vote { request, tx } => {
@@ -393,7 +396,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// Logs that two state machines differ. The node continues: only the author of the application can tell which is right.
-    fn alarm(&self, mismatch: Option<StateHashMismatch<C>>) {
+    fn log_hash_mismatch(&self, mismatch: Option<StateHashMismatch<C>>) {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
                 id = %self.me.node_id, %leader, index, own, leaders,

@@ -9,13 +9,13 @@ use openraft_engine::{
 };
 use tokio::sync::oneshot;
 
-use crate::inbox::message::RaftMsg;
+use crate::inbox::message::{RaftMsg, VoterCheck};
 use crate::{ChangeMembershipError, Raft};
 
 /// Through this channel the core answers a change.
-type Answer<C> = oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<<C as RaftTypeConfig>::NodeId>>>;
+type ChangeCaller<C> = oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<<C as RaftTypeConfig>::NodeId>>>;
 /// The result that the caller of a change gets.
-type Changed<C> = Result<LogIdOf<C>, ChangeMembershipError<C>>;
+type ChangeResult<C> = Result<LogIdOf<C>, ChangeMembershipError<C>>;
 
 impl<C: RaftTypeConfig> Raft<C> {
     /// Changes the membership, from any set of voters to any other. During the change the membership is joint (thesis
@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         change: MembershipChange<C::NodeId, C::Node>,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change_voters(change, preconditions, false).await
+        self.change_voters(change, preconditions, VoterCheck::Required).await
     }
 
     /// Like [`change_membership_if`](Self::change_membership_if), but the voters are not asked for an answer before the
@@ -74,19 +74,19 @@ impl<C: RaftTypeConfig> Raft<C> {
         change: MembershipChange<C::NodeId, C::Node>,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change_voters(change, preconditions, true).await
+        self.change_voters(change, preconditions, VoterCheck::Skipped).await
     }
 
     async fn change_voters(
         &self,
         change: MembershipChange<C::NodeId, C::Node>,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
-        force: bool,
-    ) -> Changed<C> {
+        check: VoterCheck,
+    ) -> ChangeResult<C> {
         self.change(|tx| RaftMsg::ChangeMembership {
             change: change.clone(),
             preconditions: preconditions.clone(),
-            force,
+            check,
             tx,
         })
         .await
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept changes, and
     /// sends it again.
-    async fn change(&self, message: impl Fn(Answer<C>) -> RaftMsg<C>) -> Changed<C> {
+    async fn change(&self, message: impl Fn(ChangeCaller<C>) -> RaftMsg<C>) -> ChangeResult<C> {
         loop {
             let (tx, rx) = oneshot::channel();
             self.send(message(tx))?;

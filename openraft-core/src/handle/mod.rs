@@ -26,12 +26,12 @@ use crate::core::avoided::Avoided;
 use crate::inbox::Inbox;
 use crate::inbox::gate::Gate;
 use crate::inbox::message::{ClientWriteRequest, Proposals, RaftMsg, ReadFailure, SessionWrite};
-use crate::inbox::write_caller::{Answer, WriteCaller};
+use crate::inbox::write_caller::{WriteAnswer, WriteCaller};
 use crate::log::budget::{Budget, NoRoom, Reservation};
 use crate::log::reader::LogReader;
 use crate::observe::leadership::Hooks;
 use crate::observe::snapshot_failure::LastSnapshot;
-use crate::observe::write_times::{Counted, WriteTimes};
+use crate::observe::write_times::{WriteCounters, WriteTimes};
 use crate::{
     Config, Fatal, ForwardToLeader, InitializeError, LeadershipChange, LeadershipGuard, RaftMetrics,
     ReadIndexError, ReadPolicy, SnapshotFailure, TransferError, Wait, WriteError, WriteLimit, WriteReply,
@@ -95,7 +95,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) hooks: Arc<Hooks<C>>,
     /// Why the core has ended; empty while it runs.
     pub(crate) fatal: Arc<OnceLock<Fatal>>,
-    pub(crate) write_times: Counted,
+    pub(crate) write_times: WriteCounters,
     pub(crate) last_snapshot: LastSnapshot,
     /// Locked by the one caller that waits for a change of the metrics. The others wait for the lock.
     pub(crate) waiting: Mutex<()>,
@@ -259,7 +259,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Waits for the core's answer to a write.
-    async fn outcome<T>(&self, rx: oneshot::Receiver<Answer<C, T>>) -> Result<T, WriteError<C>> {
+    async fn outcome<T>(&self, rx: oneshot::Receiver<WriteAnswer<C, T>>) -> Result<T, WriteError<C>> {
         match rx.await {
             Ok(answer) => answer.map_err(|error| *error),
             // In a box, because it is rare, and would make the future of every write larger.

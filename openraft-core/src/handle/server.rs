@@ -32,18 +32,18 @@ impl<C: RaftTypeConfig> Raft<C> {
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,
     ) -> BoxFuture<'static, Result<T, ServerError>> {
         match self.shared.peer_messages.enter() {
-            Some(place) => self.ask_from(place, message),
+            Some(permit) => self.ask_from(permit, message),
             None => ready(Err(ServerError::Overloaded)).boxed(),
         }
     }
 
     fn ask_from<T: Send + 'static>(
         &self,
-        place: GatePermit,
+        permit: GatePermit,
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,
     ) -> BoxFuture<'static, Result<T, ServerError>> {
         let (tx, rx) = oneshot::channel();
-        if let Err(fatal) = self.send(message(PeerCall::new(tx, place))) {
+        if let Err(fatal) = self.send(message(PeerCall::new(tx, permit))) {
             return ready(Err(ServerError::Stopped(fatal.to_string()))).boxed();
         }
         // The future has only a weak reference, so that a waiting peer does not keep the node running.
@@ -66,13 +66,13 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         &self,
         request: AppendEntriesRequest<C>,
     ) -> BoxFuture<'static, Result<AppendReply<C::NodeId>, ServerError>> {
-        let Some(place) = self.shared.peer_messages.enter() else {
+        let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         if self.shared.budget.try_hold(request.entries.weight()).is_err() {
-            return self.ask_from(place, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
+            return self.ask_from(permit, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
         }
-        self.ask_from(place, |tx| RaftMsg::AppendEntries { request, tx })
+        self.ask_from(permit, |tx| RaftMsg::AppendEntries { request, tx })
     }
 
     fn heartbeat(
@@ -107,14 +107,14 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         &self,
         request: ReadLogRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<LogPart<C>, ServerError>> {
-        let Some(place) = self.shared.peer_messages.enter() else {
+        let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         let ReadLogRequest { from, indexes, max_bytes, must_apply } = request;
         let end = self.shared.metrics.borrow().last_log.next_index().min(indexes.end);
         let (log, shared) = (self.shared.log.upgrade(), Arc::downgrade(&self.shared));
         async move {
-            let _place = place;
+            let _permit = permit;
             let Some(log) = log else { return Err(stopped(shared.upgrade())) };
             if indexes.start >= end {
                 return Ok(LogPart::Missing);
@@ -139,7 +139,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         &self,
         request: ReadSnapshotRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<Option<SnapshotPart<C>>, ServerError>> {
-        let Some(place) = self.shared.peer_messages.enter() else {
+        let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         // The state of this node differs from that of the others.
@@ -148,15 +148,15 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         }
         let (snapshots, shared) = (self.shared.snapshots.upgrade(), Arc::downgrade(&self.shared));
         async move {
-            let _place = place;
+            let _permit = permit;
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
             let current = snapshots.current().await;
-            let is_damaged = current.is_err();
+            let rebuild = if current.is_err() { RaftMsg::SnapshotDamaged } else { RaftMsg::BuildSnapshot };
             let covers = |snapshot: &Snapshot<C>| snapshot.meta.last_log_id.next_index() >= request.covers;
             let Some(Snapshot { meta, source }) = current.ok().flatten().filter(covers) else {
                 if let Some(shared) = shared.upgrade() {
                     // The peer asks again, and gets the new one.
-                    let _ = shared.inbox.send(RaftMsg::BuildSnapshot { is_damaged });
+                    let _ = shared.inbox.send(rebuild);
                 }
                 return Ok(None);
             };
@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         &self,
         header: SnapshotHeaderOf<C>,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, ServerError>> {
-        let Some(place) = self.shared.peer_messages.enter() else {
+        let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         let snapshots = self.shared.snapshots.upgrade();
@@ -183,7 +183,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         async move {
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
             let sink = snapshots.sink(header.meta).await;
-            drop(place);
+            drop(permit);
             sink.map_err(|error| ServerError::Refused(format!("no snapshot can be received now: {error}")))
         }
         .boxed()

@@ -28,15 +28,15 @@ pub(crate) struct SleepingCores(Arc<TableAndTimer>);
 
 struct TableAndTimer {
     env: Env,
-    beds: Mutex<Beds>,
+    table: Mutex<SleepTable>,
     /// Wakes the timer task when its next deadline may have changed.
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Beds {
+struct SleepTable {
     sleeping: BTreeMap<(Timestamp, u64), Box<dyn Sleeper>>,
-    /// How many have slept.
+    /// How many sleepers were added. It tells apart those with the same deadline.
     count: u64,
     /// Whether there is a task that wakes those whose deadline comes. There is one while anybody sleeps.
     watched: bool,
@@ -45,18 +45,18 @@ struct Beds {
 }
 
 /// Where a sleeper is found.
-pub(crate) struct Bed {
+pub(crate) struct SleepSlot {
     sleepers: SleepingCores,
     at: (Timestamp, u64),
 }
 
-impl Bed {
+impl SleepSlot {
     /// Wakes the sleeper, unless it was woken already.
     pub(crate) fn wake(self) {
         let (woken, last) = {
-            let mut beds = self.sleepers.beds();
-            let woken = beds.sleeping.remove(&self.at);
-            (woken, beds.sleeping.is_empty())
+            let mut table = self.sleepers.table();
+            let woken = table.sleeping.remove(&self.at);
+            (woken, table.sleeping.is_empty())
         };
         if last {
             self.sleepers.0.changed.notify_one();
@@ -69,15 +69,15 @@ impl Bed {
 
 impl SleepingCores {
     pub(super) fn new(env: Env) -> Self {
-        Self(Arc::new(TableAndTimer { env, beds: Mutex::default(), changed: Notify::new() }))
+        Self(Arc::new(TableAndTimer { env, table: Mutex::default(), changed: Notify::new() }))
     }
 
     pub(super) fn count(&self) -> usize {
-        self.beds().sleeping.len()
+        self.table().sleeping.len()
     }
 
-    fn beds(&self) -> MutexGuard<'_, Beds> {
-        self.0.beds.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, SleepTable> {
+        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps `sleeper` until something wakes it, or about `longest` has passed. The caller then calls [`watch`](Self::watch).
@@ -88,60 +88,60 @@ impl SleepingCores {
         &self,
         sleeper: Box<T>,
         longest: Duration,
-    ) -> Result<Bed, Box<T>> {
+    ) -> Result<SleepSlot, Box<T>> {
         let mut until = self.0.env.now() + longest;
         if longest >= LONG_SLEEP {
             until = Timestamp::from_nanos(until.as_nanos().div_ceil(SECOND_NS).saturating_mul(SECOND_NS));
         }
-        let mut beds = self.beds();
-        if beds.closed {
+        let mut table = self.table();
+        if table.closed {
             return Err(sleeper);
         }
-        beds.count += 1;
-        let at = (until, beds.count);
-        let is_first = beds.sleeping.first_key_value().is_none_or(|(first, _)| at < *first);
-        beds.sleeping.insert(at, sleeper);
-        drop(beds);
+        table.count += 1;
+        let at = (until, table.count);
+        let is_first = table.sleeping.first_key_value().is_none_or(|(first, _)| at < *first);
+        table.sleeping.insert(at, sleeper);
+        drop(table);
         if is_first {
             self.0.changed.notify_one();
         }
-        Ok(Bed { sleepers: self.clone(), at })
+        Ok(SleepSlot { sleepers: self.clone(), at })
     }
 
     /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper needs to be dropped must be
     /// free: in a runtime that has ended, the task is dropped at once, and all sleepers with it.
     pub(crate) fn watch(&self) {
-        let mut beds = self.beds();
-        if beds.sleeping.is_empty() || std::mem::replace(&mut beds.watched, true) {
+        let mut table = self.table();
+        if table.sleeping.is_empty() || std::mem::replace(&mut table.watched, true) {
             return;
         }
-        drop(beds);
-        let mut watch = Watch { sleepers: self.clone(), done: false };
-        self.0.env.spawn("sleepers", async move { watch.run().await });
+        drop(table);
+        let mut task = TimerTask { sleepers: self.clone(), done: false };
+        self.0.env.spawn("sleepers", async move { task.run().await });
     }
 }
 
 /// The task that wakes sleepers at their deadlines. If it is dropped while it runs, so are the sleepers, like the tasks of the
 /// groups that are awake.
-struct Watch {
+struct TimerTask {
     sleepers: SleepingCores,
     /// Nobody sleeps any more.
     done: bool,
 }
 
-impl Drop for Watch {
+impl Drop for TimerTask {
     fn drop(&mut self) {
         if !self.done {
-            let mut beds = self.sleepers.beds();
-            beds.closed = true;
-            let dropped = std::mem::take(&mut beds.sleeping);
-            drop(beds);
+            let mut table = self.sleepers.table();
+            table.closed = true;
+            let dropped = std::mem::take(&mut table.sleeping);
+            drop(table);
             drop(dropped);
         }
     }
 }
 
-impl Watch {
+impl TimerTask {
     async fn run(&mut self) {
         let inner = self.sleepers.0.clone();
         while let Some(next) = self.next() {
@@ -159,15 +159,15 @@ impl Watch {
 
     /// The next deadline. If nobody sleeps any more, the task ends.
     fn next(&mut self) -> Option<Timestamp> {
-        let mut beds = self.sleepers.beds();
-        let next = beds.sleeping.first_key_value().map(|((until, _), _)| *until);
-        (beds.watched, self.done) = (next.is_some(), next.is_none());
+        let mut table = self.sleepers.table();
+        let next = table.sleeping.first_key_value().map(|((until, _), _)| *until);
+        (table.watched, self.done) = (next.is_some(), next.is_none());
         next
     }
 
     fn take_due(&self, now: Timestamp) -> Option<Box<dyn Sleeper>> {
-        let mut beds = self.sleepers.beds();
-        let first = beds.sleeping.first_entry().filter(|first| first.key().0 <= now)?;
+        let mut table = self.sleepers.table();
+        let first = table.sleeping.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }
 }
@@ -197,22 +197,22 @@ mod tests {
     async fn each_wakes_once_at_its_deadline_or_before() {
         let (env, sum) = (Env::tokio(), Arc::<AtomicU64>::default());
         let sleepers = SleepingCores::new(env.clone());
-        let lie_down = |number, secs| {
-            let bed = sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(secs));
+        let suspend = |number, secs| {
+            let slot = sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(secs));
             sleepers.watch();
-            bed.unwrap_or_else(|_| panic!("the runtime is there"))
+            slot.unwrap_or_else(|_| panic!("the runtime is there"))
         };
-        let beds = [lie_down(1, 20), lie_down(2, 10), lie_down(4, 30)];
+        let slots = [suspend(1, 20), suspend(2, 10), suspend(4, 30)];
         env.sleep(Duration::from_secs(11)).await;
         assert_eq!((sum.load(Ordering::Relaxed), sleepers.count()), (2, 2));
-        let [_, second, third] = beds;
+        let [_, second, third] = slots;
         second.wake();
         third.wake();
         assert_eq!((sum.load(Ordering::Relaxed), sleepers.count()), (6, 1));
         env.sleep(Duration::from_secs(11)).await;
         assert_eq!((sum.load(Ordering::Relaxed), sleepers.count()), (7, 0));
         // The task that watched has ended, and another one begins.
-        lie_down(8, 5);
+        suspend(8, 5);
         env.sleep(Duration::from_secs(6)).await;
         assert_eq!(sum.load(Ordering::Relaxed), 15);
     }
@@ -222,11 +222,11 @@ mod tests {
         let sum = Arc::<AtomicU64>::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let sleepers = runtime.block_on(async { SleepingCores::new(Env::tokio()) });
-        let lie_down = |number| sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(10));
-        assert!(lie_down(1).is_ok());
+        let suspend = |number| sleepers.add(Box::new(Number(number, sum.clone())), Duration::from_secs(10));
+        assert!(suspend(1).is_ok());
         sleepers.watch();
         drop(runtime);
         assert_eq!((sum.load(Ordering::Relaxed), sleepers.count()), (100, 0));
-        assert!(lie_down(2).is_err());
+        assert!(suspend(2).is_err());
     }
 }

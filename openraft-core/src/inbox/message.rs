@@ -54,12 +54,12 @@ impl<C: RaftTypeConfig> Proposals<C> {
 /// peer has given up. So fast retries cannot make the core use more memory.
 pub(crate) struct PeerCall<T> {
     tx: oneshot::Sender<T>,
-    _place: GatePermit,
+    _permit: GatePermit,
 }
 
 impl<T> PeerCall<T> {
-    pub(crate) fn new(tx: oneshot::Sender<T>, place: GatePermit) -> Self {
-        Self { tx, _place: place }
+    pub(crate) fn new(tx: oneshot::Sender<T>, permit: GatePermit) -> Self {
+        Self { tx, _permit: permit }
     }
 
     /// Sends the answer. It is dropped if the peer no longer waits.
@@ -95,8 +95,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     ChangeMembership {
         change: MembershipChange<C::NodeId, C::Node>,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
-        /// Whether the voters are not asked for a sign of life.
-        force: bool,
+        check: VoterCheck,
         tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
     },
     /// A caller raises the version of the cluster, to the given one or to the newest that all members know.
@@ -132,10 +131,19 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     SnapshotFetched { meta: Option<SnapshotMetaOf<C>> },
     /// A follower lacks an entry that is purged here.
     SnapshotWanted { by: ReplicaOf<C> },
-    /// This node's snapshot is damaged, or a member without a state needs a newer one.
-    BuildSnapshot { is_damaged: bool },
+    /// A member without a state needs a newer snapshot than this node has.
+    BuildSnapshot,
+    /// This node's snapshot cannot be read.
+    SnapshotDamaged,
     /// A caller stops the node.
     Shutdown { deadline: Timestamp },
+}
+
+/// Whether the voters must answer the leader before a change of members begins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum VoterCheck {
+    Required,
+    Skipped,
 }
 
 /// What a caller may want done now.

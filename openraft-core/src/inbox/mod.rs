@@ -21,24 +21,24 @@ use std::task::{Context, Poll, Waker};
 use openraft_adapters::{RaftTypeConfig, StorageError};
 use tokio::sync::Notify;
 
-use crate::host::sleeping::Bed;
+use crate::host::sleeping::SleepSlot;
 use crate::host::tickets::{Candidate, Ticket};
 use crate::inbox::message::{ClientWriteRequest, Notification, RaftMsg};
 
 /// What waits for the core: one queue for each kind, in the order of arrival.
-pub(crate) struct Waiting<C: RaftTypeConfig> {
+pub(crate) struct Queues<C: RaftTypeConfig> {
     pub(crate) notifications: VecDeque<Notification<C>>,
     pub(crate) messages: VecDeque<RaftMsg<C>>,
     pub(crate) writes: VecDeque<ClientWriteRequest<C>>,
 }
 
-impl<C: RaftTypeConfig> Default for Waiting<C> {
+impl<C: RaftTypeConfig> Default for Queues<C> {
     fn default() -> Self {
         Self { notifications: VecDeque::new(), messages: VecDeque::new(), writes: VecDeque::new() }
     }
 }
 
-impl<C: RaftTypeConfig> Waiting<C> {
+impl<C: RaftTypeConfig> Queues<C> {
     pub(crate) fn is_empty(&self) -> bool {
         self.notifications.is_empty() && self.messages.is_empty() && self.writes.is_empty()
     }
@@ -65,13 +65,13 @@ impl<C: RaftTypeConfig> Waiting<C> {
 
 /// The queues for the core. Everything that sends to the core shares them.
 pub(crate) struct Inbox<C: RaftTypeConfig> {
-    inner: Mutex<Inner<C>>,
+    inner: Mutex<InboxState<C>>,
     /// Tells callers that the leader, this node's role or the membership has changed, or that the core has ended.
     events: Notify,
 }
 
-struct Inner<C: RaftTypeConfig> {
-    waiting: Waiting<C>,
+struct InboxState<C: RaftTypeConfig> {
+    waiting: Queues<C>,
     /// How to wake the core, while it waits.
     idle: Option<Idle>,
     /// All handles of the node were dropped, so no new calls can come.
@@ -85,14 +85,14 @@ enum Idle {
     /// Its task waits.
     Waits(Waker, Awaited),
     /// It has no task: see [`Sleepers`](crate::Sleepers).
-    Sleeps(Bed),
+    Sleeps(SleepSlot),
 }
 
 impl Idle {
     fn wake(self) {
         match self {
             Self::Waits(task, _) => task.wake(),
-            Self::Sleeps(bed) => bed.wake(),
+            Self::Sleeps(slot) => slot.wake(),
         }
     }
 }
@@ -112,9 +112,9 @@ pub(crate) struct Closed;
 
 /// The core's reference to its inbox. However the core ends, dropping this closes the inbox, and all callers that still
 /// wait get an error.
-pub(crate) struct Owned<C: RaftTypeConfig>(pub(crate) Arc<Inbox<C>>);
+pub(crate) struct OwnedInbox<C: RaftTypeConfig>(pub(crate) Arc<Inbox<C>>);
 
-impl<C: RaftTypeConfig> Deref for Owned<C> {
+impl<C: RaftTypeConfig> Deref for OwnedInbox<C> {
     type Target = Arc<Inbox<C>>;
 
     fn deref(&self) -> &Self::Target {
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> Deref for Owned<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Drop for Owned<C> {
+impl<C: RaftTypeConfig> Drop for OwnedInbox<C> {
     fn drop(&mut self) {
         drop(self.0.close());
     }
@@ -143,16 +143,16 @@ impl<C: RaftTypeConfig> Candidate for Inbox<C> {
 
 impl<C: RaftTypeConfig> Inbox<C> {
     pub(crate) fn new() -> Arc<Self> {
-        let inner = Inner { waiting: Waiting::default(), idle: None, abandoned: false, closed: false };
+        let inner = InboxState { waiting: Queues::default(), idle: None, abandoned: false, closed: false };
         Arc::new(Self { inner: Mutex::new(inner), events: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<C>> {
+    fn lock(&self) -> MutexGuard<'_, InboxState<C>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds something to the queues and wakes the core.
-    fn put(&self, put: impl FnOnce(&mut Waiting<C>)) -> Result<(), Closed> {
+    fn put(&self, put: impl FnOnce(&mut Queues<C>)) -> Result<(), Closed> {
         self.put_and_wake_if(|_| true, put)
     }
 
@@ -160,7 +160,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     fn put_and_wake_if(
         &self,
         is_awaited: impl FnOnce(Awaited) -> bool,
-        put: impl FnOnce(&mut Waiting<C>),
+        put: impl FnOnce(&mut Queues<C>),
     ) -> Result<(), Closed> {
         let mut inner = self.lock();
         if inner.closed {
@@ -227,17 +227,17 @@ impl<C: RaftTypeConfig> Inbox<C> {
         }
     }
 
-    /// Lets `core` sleep, unless something waits for it. `lay` finds a place for it.
+    /// Lets `core` sleep, unless something waits for it. `store` puts it into a slot.
     ///
     /// # Errors
     /// The core, if it must continue.
-    pub(crate) fn sleep<T>(&self, core: T, lay: impl FnOnce(T) -> Result<Bed, T>) -> Result<(), T> {
+    pub(crate) fn sleep<T>(&self, core: T, store: impl FnOnce(T) -> Result<SleepSlot, T>) -> Result<(), T> {
         let mut inner = self.lock();
         if !inner.waiting.is_empty() || inner.abandoned {
             return Err(core);
         }
         // Under the lock, so that whoever sends a message now finds the core there.
-        inner.idle = Some(Idle::Sleeps(lay(core)?));
+        inner.idle = Some(Idle::Sleeps(store(core)?));
         Ok(())
     }
 
@@ -245,12 +245,12 @@ impl<C: RaftTypeConfig> Inbox<C> {
     pub(crate) fn shrink(&self) {
         let mut inner = self.lock();
         if inner.waiting.is_empty() {
-            inner.waiting = Waiting::default();
+            inner.waiting = Queues::default();
         }
     }
 
     /// Moves everything that waits now to `taken`.
-    pub(crate) fn take(&self, taken: &mut Waiting<C>) {
+    pub(crate) fn take(&self, taken: &mut Queues<C>) {
         taken.refill(&mut self.lock().waiting);
     }
 
@@ -258,7 +258,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     ///
     /// # Errors
     /// If the node was abandoned and nothing waits.
-    pub(crate) fn take_any(&self, taken: &mut Waiting<C>) -> Result<bool, Closed> {
+    pub(crate) fn take_any(&self, taken: &mut Queues<C>) -> Result<bool, Closed> {
         let mut inner = self.lock();
         let waits = !inner.waiting.is_empty();
         taken.refill(&mut inner.waiting);
@@ -274,7 +274,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         &self,
         context: &Context<'_>,
         awaited: Awaited,
-        taken: &mut Waiting<C>,
+        taken: &mut Queues<C>,
     ) -> Poll<Result<(), Closed>> {
         let mut inner = self.lock();
         if inner.waiting.is_empty() {
@@ -289,7 +289,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     }
 
     /// Closes the inbox when the core ends, and returns what still waits. From now on, senders get an error.
-    pub(crate) fn close(&self) -> Waiting<C> {
+    pub(crate) fn close(&self) -> Queues<C> {
         let mut inner = self.lock();
         inner.closed = true;
         let waiting = std::mem::take(&mut inner.waiting);
@@ -341,7 +341,7 @@ mod tests {
         Notification::Applied { log_id: LogId::new(1, 1, index) }
     }
 
-    fn indexes(waiting: &Waiting<T>) -> Vec<u64> {
+    fn indexes(waiting: &Queues<T>) -> Vec<u64> {
         let index = |notification: &Notification<T>| match notification {
             Notification::Applied { log_id } => log_id.index,
             _ => panic!("only `Applied` was sent"),
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn what_is_left_of_earlier_times_goes_before_what_came_since() {
-        let (inbox, mut taken) = (Inbox::<T>::new(), Waiting::default());
+        let (inbox, mut taken) = (Inbox::<T>::new(), Queues::default());
         inbox.notify(applied(1));
         inbox.notify(applied(2));
         inbox.take(&mut taken);
@@ -365,7 +365,7 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn the_core_sleeps_until_something_comes_or_nobody_is_left_to_send_it() {
         let inbox = Inbox::<T>::new();
-        let mut taken = Waiting::default();
+        let mut taken = Queues::default();
         assert!(poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).now_or_never().is_none());
         let sender = inbox.clone();
         let send = async move { sender.notify(applied(1)) };
@@ -388,7 +388,7 @@ mod tests {
             }
         }
         let wakes = |flush, reports, put: fn(&Inbox<T>)| {
-            let (inbox, mut taken, woken) = (Inbox::new(), Waiting::default(), Arc::new(Woken(false.into())));
+            let (inbox, mut taken, woken) = (Inbox::new(), Queues::default(), Arc::new(Woken(false.into())));
             let (waker, awaited) = (Waker::from(woken.clone()), Awaited { flush, reports });
             assert!(inbox.poll_take(&Context::from_waker(&waker), awaited, &mut taken).is_pending());
             put(&inbox);
@@ -430,7 +430,7 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn a_core_that_is_ended_from_without_leaves_no_caller_waiting() {
-        let core = Owned(Inbox::<T>::new());
+        let core = OwnedInbox(Inbox::<T>::new());
         let (tx, answer) = tokio::sync::oneshot::channel();
         core.send(RaftMsg::TransferLeader { to: None, tx }).unwrap();
         let inbox = core.0.clone();
@@ -462,7 +462,7 @@ mod tests {
         let inbox = Inbox::<T>::new();
         let mut event = Box::pin(inbox.event(|| None::<()>));
         assert!(event.as_mut().now_or_never().is_none());
-        drop(Owned(inbox.clone()));
+        drop(OwnedInbox(inbox.clone()));
         assert!(matches!(event.as_mut().now_or_never(), Some(Err(Closed))));
         assert!(matches!(inbox.event(|| None::<()>).now_or_never(), Some(Err(Closed))));
     }

@@ -21,46 +21,46 @@ pub(crate) type WriteResult<C> = Result<WriteReply<C>, WriteError<C>>;
 
 /// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and each write allocates room
 /// for its answer.
-pub(crate) type Answer<C, T> = Result<T, Box<WriteError<C>>>;
+pub(crate) type WriteAnswer<C, T> = Result<T, Box<WriteError<C>>>;
 
 /// The channel to the caller of a write. If it is dropped without an answer, the caller learns that the core has ended.
 pub(crate) enum WriteCaller<C: RaftTypeConfig> {
-    One(oneshot::Sender<Answer<C, WriteReply<C>>>),
+    One(oneshot::Sender<WriteAnswer<C, WriteReply<C>>>),
     /// The caller of several writes. Each write has a clone.
-    Many(Arc<Group<C>>),
+    Many(Arc<ManyReplies<C>>),
     /// The caller opens a client session, and needs no reply of the state machine.
-    Opens(oneshot::Sender<Answer<C, LogIdOf<C>>>),
+    Opens(oneshot::Sender<WriteAnswer<C, LogIdOf<C>>>),
 }
 
 /// Collects the replies for the caller of several writes. It answers when all replies are there, or at the first error.
-pub(crate) struct Group<C: RaftTypeConfig>(Mutex<Option<Collected<C>>>);
+pub(crate) struct ManyReplies<C: RaftTypeConfig>(Mutex<Option<Collected<C>>>);
 
 struct Collected<C: RaftTypeConfig> {
     replies: Vec<WriteReply<C>>,
     expected: usize,
-    tx: oneshot::Sender<Answer<C, Vec<WriteReply<C>>>>,
+    tx: oneshot::Sender<WriteAnswer<C, Vec<WriteReply<C>>>>,
 }
 
 impl<C: RaftTypeConfig> WriteCaller<C> {
     /// The channel to the caller of `expected` writes.
-    pub(crate) fn of_many(expected: usize, tx: oneshot::Sender<Answer<C, Vec<WriteReply<C>>>>) -> Self {
+    pub(crate) fn of_many(expected: usize, tx: oneshot::Sender<WriteAnswer<C, Vec<WriteReply<C>>>>) -> Self {
         let collected = Collected { replies: Vec::with_capacity(expected), expected, tx };
-        Self::Many(Arc::new(Group(Mutex::new(Some(collected)))))
+        Self::Many(Arc::new(ManyReplies(Mutex::new(Some(collected)))))
     }
 
     /// Sends the answer. Does nothing if the caller no longer waits.
     pub(crate) fn answer(self, result: WriteResult<C>) {
         match self {
             Self::One(tx) => drop(tx.send(result.map_err(Box::new))),
-            Self::Many(group) => group.take_in(result),
+            Self::Many(many) => many.add(result),
             Self::Opens(tx) => drop(tx.send(result.map(|written| written.log_id).map_err(Box::new))),
         }
     }
 
     /// Another entry was committed in place of the write's: the write never takes effect, and may be sent to the leader.
     pub(crate) fn replaced(self, by: ForwardToLeader<C>) {
-        if let Self::Many(group) = &self
-            && group.has_replies()
+        if let Self::Many(many) = &self
+            && many.has_replies()
         {
             let reason =
                 "some of the writes took effect, the others did not: the leadership was lost between them";
@@ -77,7 +77,7 @@ impl<C: RaftTypeConfig> WriteCaller<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Group<C> {
+impl<C: RaftTypeConfig> ManyReplies<C> {
     fn lock(&self) -> MutexGuard<'_, Option<Collected<C>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> Group<C> {
         self.lock().as_ref().is_some_and(|collected| !collected.replies.is_empty())
     }
 
-    fn take_in(&self, result: WriteResult<C>) {
+    fn add(&self, result: WriteResult<C>) {
         let mut held = self.lock();
         // The caller has already got an earlier error as the answer.
         let Some(collected) = held.as_mut() else { return };
@@ -114,12 +114,12 @@ mod tests {
 
     openraft_adapters::declare_raft_types!(T: D = String, R = u8);
 
-    type Replies = oneshot::Receiver<Answer<T, Vec<WriteReply<T>>>>;
+    type Replies = oneshot::Receiver<WriteAnswer<T, Vec<WriteReply<T>>>>;
 
-    fn group(parts: usize) -> (Vec<WriteCaller<T>>, Replies) {
+    fn many(parts: usize) -> (Vec<WriteCaller<T>>, Replies) {
         let (tx, rx) = oneshot::channel();
-        let WriteCaller::Many(group) = WriteCaller::of_many(parts, tx) else { unreachable!("just made") };
-        ((0..parts).map(|_| WriteCaller::Many(group.clone())).collect(), rx)
+        let WriteCaller::Many(many) = WriteCaller::of_many(parts, tx) else { unreachable!("just made") };
+        ((0..parts).map(|_| WriteCaller::Many(many.clone())).collect(), rx)
     }
 
     fn reply(number: u8) -> WriteReply<T> {
@@ -128,7 +128,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_wrote_many_is_answered_once_with_all_replies_in_order() {
-        let (parts, rx) = group(3);
+        let (parts, rx) = many(3);
         for (part, number) in parts.into_iter().zip(1..) {
             part.answer(Ok(reply(number)));
         }
@@ -138,10 +138,10 @@ mod tests {
     #[tokio::test]
     async fn of_many_writes_that_were_replaced_none_or_some_took_effect() {
         let by = ForwardToLeader { leader: None };
-        let (mut parts, rx) = group(2);
+        let (mut parts, rx) = many(2);
         parts.remove(0).replaced(by.clone());
         assert_eq!(rx.await.unwrap(), Err(WriteError::NotLeader(by.clone()).into()));
-        let (mut parts, rx) = group(2);
+        let (mut parts, rx) = many(2);
         parts.remove(0).answer(Ok(reply(1)));
         parts.remove(0).replaced(by);
         assert!(matches!(*rx.await.unwrap().unwrap_err(), WriteError::OutcomeUnknown { .. }));
@@ -149,12 +149,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_failure_of_many_is_the_answer_and_so_is_the_cores_end() {
-        let (mut parts, rx) = group(3);
+        let (mut parts, rx) = many(3);
         parts.remove(0).answer(Ok(reply(1)));
         parts.remove(0).answer(Err(WriteError::NotProposedInTime));
         parts.remove(0).answer(Ok(reply(3)));
         assert_eq!(rx.await.unwrap(), Err(WriteError::NotProposedInTime.into()));
-        let (parts, rx) = group(2);
+        let (parts, rx) = many(2);
         drop(parts);
         assert!(rx.await.is_err());
     }

@@ -24,7 +24,7 @@ use openraft_engine::{ChangeRefused, ClusterId, NodeId, Replica};
 use tokio::sync::watch;
 
 use crate::{ChangeMembershipError, Raft};
-use reach::{Objection, Way};
+use reach::{Objection, Prober};
 
 /// The first pause before the next member is asked. The pause doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -43,7 +43,7 @@ pub struct Admission<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     raft: Raft<C>,
     condition: Option<Condition<C>>,
-    way: Option<Way<C>>,
+    prober: Option<Prober<C>>,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for Admission<C> {
@@ -56,7 +56,7 @@ impl<C: RaftTypeConfig> Admission<C> {
     /// The part of the node that has this `identity` and runs as `raft`. It need not belong to a cluster yet. This owns
     /// a handle of the node, so the node does not stop by itself before this is dropped.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, raft: Raft<C>) -> Self {
-        Self { identity, raft, condition: None, way: None }
+        Self { identity, raft, condition: None, prober: None }
     }
 
     /// Makes the leader check addresses before it writes them into the membership. A new node must answer at its
@@ -68,7 +68,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         network: Arc<dyn RaftNetworkFactory<C>>,
         show: fn(&C::Node) -> String,
     ) -> Self {
-        self.way = Some(Way { network, show });
+        self.prober = Some(Prober { network, show });
         self
     }
 
@@ -108,7 +108,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         let membership = &metrics.membership.membership;
         // If several nodes have moved, they may have each other's old addresses. The leader checks which node answers
         // where.
-        if self.way.is_some() && membership.knows(&asker) {
+        if self.prober.is_some() && membership.knows(&asker) {
             return None;
         }
         let mut others = membership.nodes().iter().filter(|(id, _)| **id != asker.node_id);
@@ -141,7 +141,7 @@ impl<C: RaftTypeConfig> Admission<C> {
 
     /// Checks the asker's address, if this node leads.
     async fn verify(&self, asker: ReplicaOf<C>, node: &C::Node) -> Result<(), Objection> {
-        let Some(way) = &self.way else { return Ok(()) };
+        let Some(prober) = &self.prober else { return Ok(()) };
         let known = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -152,8 +152,8 @@ impl<C: RaftTypeConfig> Admission<C> {
         };
         match known {
             Some(member) if member.store_id != asker.store_id || member.node == *node => Ok(()),
-            Some(member) => reach::has_moved(&self.raft, way, asker, &member, node).await,
-            None => reach::answers(&self.raft, way, asker, node).await,
+            Some(member) => reach::has_moved(&self.raft, prober, asker, &member, node).await,
+            None => reach::answers(&self.raft, prober, asker, node).await,
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) enum Objection {
 }
 
 /// Makes the connections to the given addresses, and formats addresses for messages.
-pub(super) struct Way<C: RaftTypeConfig> {
+pub(super) struct Prober<C: RaftTypeConfig> {
     pub(super) network: Arc<dyn RaftNetworkFactory<C>>,
     pub(super) show: fn(&C::Node) -> String,
 }
@@ -35,11 +35,11 @@ pub(super) struct Way<C: RaftTypeConfig> {
 /// If there is no connection.
 pub(super) async fn answers<C: RaftTypeConfig>(
     raft: &Raft<C>,
-    way: &Way<C>,
+    prober: &Prober<C>,
     asker: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(), Objection> {
-    match ask(raft, way, asker, node).await {
+    match ask(raft, prober, asker, node).await {
         Ok(_) | Err(NetworkError::Refused { .. }) => Ok(()),
         Err(error) => Err(unreachable(&error)),
     }
@@ -59,14 +59,14 @@ fn unreachable(error: &NetworkError) -> Objection {
 /// has acknowledged.
 pub(super) async fn has_moved<C: RaftTypeConfig>(
     raft: &Raft<C>,
-    way: &Way<C>,
+    prober: &Prober<C>,
     asker: ReplicaOf<C>,
     member: &Member<C::NodeId, C::Node>,
     node: &C::Node,
 ) -> Result<(), Objection> {
     let id = asker.node_id;
-    let (was, is) = ((way.show)(&member.node), (way.show)(node));
-    let (old, new) = futures::join!(ask(raft, way, asker, &member.node), ask(raft, way, asker, node));
+    let (was, is) = ((prober.show)(&member.node), (prober.show)(node));
+    let (old, new) = futures::join!(ask(raft, prober, asker, &member.node), ask(raft, prober, asker, node));
     match old {
         Ok((from, _)) if from == asker => {
             return Err(Objection::Lasting(format!(
@@ -100,7 +100,7 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
 /// the previous one.
 async fn ask<C: RaftTypeConfig>(
     raft: &Raft<C>,
-    way: &Way<C>,
+    prober: &Prober<C>,
     asker: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(ReplicaOf<C>, AppendResult<C::NodeId>), NetworkError> {
@@ -119,6 +119,6 @@ async fn ask<C: RaftTypeConfig>(
         }
     };
     let request = AppendEntriesRequest { header, entries: EntryRange::empty() };
-    let reply = way.network.network(asker.node_id, node).append(request, WITHIN).await?;
+    let reply = prober.network.network(asker.node_id, node).append(request, WITHIN).await?;
     Ok((reply.from, reply.result))
 }

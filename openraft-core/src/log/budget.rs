@@ -9,10 +9,10 @@ const SMALLEST_SHARE: u64 = 8 * 1024;
 /// The memory for the entries of several groups of one node. Each group also has a limit of its own. A group that holds nothing may
 /// always hold one entry, so a busy group cannot stop the others. Clones are the same budget.
 #[derive(Clone, Debug)]
-pub struct SharedBudget(Arc<Common>);
+pub struct SharedBudget(Arc<SharedCounts>);
 
 #[derive(Debug)]
-struct Common {
+struct SharedCounts {
     limit: u64,
     held: AtomicU64,
     /// The weight of the entries in all tails.
@@ -25,7 +25,7 @@ impl SharedBudget {
     /// entries on their way to followers.
     pub fn new(bytes: u64) -> Self {
         let (held, kept, groups) = Default::default();
-        Self(Arc::new(Common { limit: bytes / 2, held, kept, groups }))
+        Self(Arc::new(SharedCounts { limit: bytes / 2, held, kept, groups }))
     }
 
     /// How many bytes are in use.

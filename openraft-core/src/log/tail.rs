@@ -16,10 +16,10 @@ use crate::log::budget::Budget;
 /// room, so that followers which are a little behind need no read from the disk.
 pub(crate) struct Tail<C: RaftTypeConfig> {
     budget: Arc<Budget>,
-    inner: Mutex<Inner<C>>,
+    inner: Mutex<TailState<C>>,
 }
 
-struct Inner<C: RaftTypeConfig> {
+struct TailState<C: RaftTypeConfig> {
     /// Runs of entries, one directly after the other.
     parts: VecDeque<EntryRange<C>>,
     /// The weight of all `parts`.
@@ -43,7 +43,7 @@ impl<C: RaftTypeConfig> Drop for Tail<C> {
 
 /// How many copies of an entry there may be in memory, although its weight counts only one: entries that are kept for
 /// followers have mostly been written and sent, so there is also an encoded copy.
-const FORMS: u64 = 2;
+const COPIES: u64 = 2;
 
 /// The weight of the newest entries that stay although no follower lacks them, for the case that this node becomes the leader. If the
 /// tail kept more, new entries would get memory that is no longer in the processor's caches.
@@ -52,11 +52,11 @@ const KEPT_BYTES: u64 = 128 << 10;
 const KEPT_PARTS: usize = 16;
 
 /// How many parts at the end are searched one by one, before a binary search.
-const NEAR: usize = 8;
+const LINEAR_SEARCH_PARTS: usize = 8;
 
 /// The progress of the log. Each field is an index: all entries before it are flushed, committed, and so on.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Reached {
+pub(crate) struct LogProgress {
     pub(crate) flushed: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
@@ -79,7 +79,7 @@ fn weight_of<C: RaftTypeConfig>(part: &EntryRange<C>, indexes: Range<u64>) -> u6
     part.slice(indexes).weight()
 }
 
-impl<C: RaftTypeConfig> Inner<C> {
+impl<C: RaftTypeConfig> TailState<C> {
     fn marks(&mut self) -> [&mut Mark; 3] {
         [&mut self.settled, &mut self.committed, &mut self.applied]
     }
@@ -122,7 +122,7 @@ impl<C: RaftTypeConfig> Inner<C> {
     fn position(&self, index: u64) -> usize {
         let before = |part: &EntryRange<C>| part.end_index().unwrap_or(0) <= index;
         let len = self.parts.len();
-        for at in (len.saturating_sub(NEAR)..len).rev() {
+        for at in (len.saturating_sub(LINEAR_SEARCH_PARTS)..len).rev() {
             if before(&self.parts[at]) {
                 return at + 1;
             }
@@ -144,7 +144,7 @@ impl<C: RaftTypeConfig> Inner<C> {
             let held = self.settled.behind;
             self.move_mark(|inner| &mut inner.settled, end);
             budget.release(held - self.settled.behind);
-            self.evict(budget.tail_limit() / FORMS);
+            self.evict(budget.tail_limit() / COPIES);
         }
     }
 
@@ -177,11 +177,11 @@ impl<C: RaftTypeConfig> Tail<C> {
         let settled = Mark { index: end, behind: 0 };
         let undecided = Mark { index: 0, behind: 0 };
         let (parts, weight) = (VecDeque::new(), 0);
-        let inner = Inner { parts, weight, settled, committed: undecided, applied: undecided, purged };
+        let inner = TailState { parts, weight, settled, committed: undecided, applied: undecided, purged };
         Self { budget, inner: Mutex::new(inner) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<C>> {
+    fn lock(&self) -> MutexGuard<'_, TailState<C>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -198,7 +198,7 @@ impl<C: RaftTypeConfig> Tail<C> {
             mark.behind += weight;
         }
         inner.parts.push_back(entries);
-        inner.evict(self.budget.tail_limit() / FORMS);
+        inner.evict(self.budget.tail_limit() / COPIES);
         self.budget.tail_changed(before, inner.weight);
     }
 
@@ -214,7 +214,7 @@ impl<C: RaftTypeConfig> Tail<C> {
     /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
     /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
     /// that are committed but not applied.
-    pub(crate) fn advance(&self, reached: Reached) -> (u64, u64) {
+    pub(crate) fn advance(&self, reached: LogProgress) -> (u64, u64) {
         let mut inner = self.lock();
         let before = inner.weight;
         inner.move_mark(|inner| &mut inner.committed, reached.committed);
@@ -338,7 +338,7 @@ mod tests {
 
     fn tail(limit_entries: u64) -> (Arc<Budget>, Tail<T>, u64) {
         let one = run(0..1).weight();
-        let budget = Arc::new(Budget::new(2 * FORMS * one * limit_entries, None));
+        let budget = Arc::new(Budget::new(2 * COPIES * one * limit_entries, None));
         let tail = Tail::new(budget.clone(), 0, None);
         (budget, tail, one)
     }
@@ -370,8 +370,8 @@ mod tests {
         let (batch, first) = (KEPT_BYTES / one / 4, || tail.lock().first().unwrap());
         (0..16).for_each(|nth| push(&budget, &tail, nth * batch..(nth + 1) * batch));
         let end = 16 * batch;
-        let reached = Reached { flushed: 8 * batch, committed: end, applied: end, replicated: None };
-        tail.advance(Reached { replicated: Some(2 * batch), ..reached });
+        let reached = LogProgress { flushed: 8 * batch, committed: end, applied: end, replicated: None };
+        tail.advance(LogProgress { replicated: Some(2 * batch), ..reached });
         assert_eq!(first(), batch, "the next append names the entry before those that the follower lacks");
         tail.advance(reached);
         assert_eq!(
@@ -379,9 +379,9 @@ mod tests {
             (7 * batch, 8 * batch * one),
             "entries that are not flushed stay"
         );
-        tail.advance(Reached { flushed: end, applied: 0, ..reached });
+        tail.advance(LogProgress { flushed: end, applied: 0, ..reached });
         assert_eq!(first(), 7 * batch, "and so do those that are not applied");
-        tail.advance(Reached { flushed: end, ..reached });
+        tail.advance(LogProgress { flushed: end, ..reached });
         assert_eq!((first(), budget.held()), (12 * batch, 0));
     }
 
@@ -389,10 +389,10 @@ mod tests {
     fn of_small_batches_that_no_follower_lacks_only_a_few_stay() {
         let (budget, tail, _) = tail(100_000);
         (0..100).for_each(|index| push(&budget, &tail, index..index + 1));
-        let reached = Reached { flushed: 100, committed: 100, applied: 100, replicated: Some(10) };
+        let reached = LogProgress { flushed: 100, committed: 100, applied: 100, replicated: Some(10) };
         tail.advance(reached);
         assert_eq!(tail.lock().first(), Some(9));
-        tail.advance(Reached { replicated: Some(100), ..reached });
+        tail.advance(LogProgress { replicated: Some(100), ..reached });
         assert_eq!(tail.lock().first(), Some(100 - KEPT_PARTS as u64));
     }
 
@@ -430,7 +430,8 @@ mod tests {
         let (budget, tail, one) = tail(4);
         push(&budget, &tail, 0..2);
         push(&budget, &tail, 2..6);
-        let decided = |committed, applied| tail.advance(Reached { committed, applied, ..Reached::default() });
+        let decided =
+            |committed, applied| tail.advance(LogProgress { committed, applied, ..LogProgress::default() });
         assert_eq!(decided(0, 0), (6 * one, 0));
         decided(3, 1);
         assert_eq!(decided(0, 0), (3 * one, 2 * one));

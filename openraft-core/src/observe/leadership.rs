@@ -86,38 +86,33 @@ impl<C: RaftTypeConfig> LeaderView<C> {
 
 /// The metrics that are published as soon as they change. They change seldom, and callers wait for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Headline<C: RaftTypeConfig> {
-    standing: LeaderView<C>,
+pub(crate) struct UrgentMetrics<C: RaftTypeConfig> {
+    view: LeaderView<C>,
     /// This node's role while it knows no leader: it shows whether the node campaigns. Otherwise the role follows from
-    /// `standing`.
+    /// `view`.
     state: Option<ServerState>,
     membership: Option<LogIdOf<C>>,
     pub(crate) requires_token: bool,
 }
 
-impl<C: RaftTypeConfig> Default for Headline<C> {
+impl<C: RaftTypeConfig> Default for UrgentMetrics<C> {
     fn default() -> Self {
-        Self { standing: LeaderView::default(), state: None, membership: None, requires_token: false }
+        Self { view: LeaderView::default(), state: None, membership: None, requires_token: false }
     }
 }
 
-impl<C: RaftTypeConfig> Headline<C> {
-    pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, standing: LeaderView<C>) -> Self {
-        let state = standing.leader.is_none().then(|| engine.role());
-        Self {
-            standing,
-            state,
-            membership: engine.membership().log_id,
-            requires_token: engine.requires_token(),
-        }
+impl<C: RaftTypeConfig> UrgentMetrics<C> {
+    pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, view: LeaderView<C>) -> Self {
+        let state = view.leader.is_none().then(|| engine.role());
+        Self { view, state, membership: engine.membership().log_id, requires_token: engine.requires_token() }
     }
 }
 
 /// The hooks of a node. Each hook has a task of its own, so that a slow one delays neither the core nor other hooks.
-pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<Inner<C>>);
+pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<HooksState<C>>);
 
-struct Inner<C: RaftTypeConfig> {
-    standing: LeaderView<C>,
+struct HooksState<C: RaftTypeConfig> {
+    view: LeaderView<C>,
     /// The changes that wait for each hook. The queues have no limit, because leadership changes seldom.
     queues: LiteMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
     last_id: u64,
@@ -128,30 +123,30 @@ struct Inner<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Hooks<C> {
     pub(crate) fn new(using: Arc<oneshot::Sender<Infallible>>) -> Arc<Self> {
-        let (standing, queues) = (LeaderView::default(), LiteMap::new());
-        Arc::new(Self(Mutex::new(Inner { standing, queues, last_id: 0, using: Some(using) })))
+        let (view, queues) = (LeaderView::default(), LiteMap::new());
+        Arc::new(Self(Mutex::new(HooksState { view, queues, last_id: 0, using: Some(using) })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<C>> {
+    fn lock(&self) -> MutexGuard<'_, HooksState<C>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reports the changes since the last call to every hook.
     pub(crate) fn tell(&self, now: LeaderView<C>) {
         let mut inner = self.lock();
-        for change in inner.standing.changes(&now) {
+        for change in inner.view.changes(&now) {
             for queue in inner.queues.values() {
                 // Sending fails only if the hook's task was aborted from outside.
                 let _ = queue.send(change);
             }
         }
-        inner.standing = now;
+        inner.view = now;
     }
 
     /// The node has stopped. Reports to every hook that leadership is lost and that no leader is known, and then closes
     /// the queues.
     pub(crate) fn end(&self) {
-        let vote = self.lock().standing.vote;
+        let vote = self.lock().view.vote;
         self.tell(LeaderView { leader: None, vote, gained: false });
         let mut inner = self.lock();
         inner.queues.clear();
@@ -172,7 +167,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
             let Some(using) = inner.using.clone() else {
                 return LeadershipGuard { hooks: Weak::new(), id, ended };
             };
-            for change in LeaderView::default().changes(&inner.standing) {
+            for change in LeaderView::default().changes(&inner.view) {
                 let _ = tx.send(change);
             }
             inner.queues.insert(id, tx);
@@ -225,7 +220,7 @@ mod tests {
     use super::*;
     use crate::T;
 
-    fn standing(leader: Option<u64>, vote: Vote<u64>, gained: bool) -> LeaderView<T> {
+    fn view(leader: Option<u64>, vote: Vote<u64>, gained: bool) -> LeaderView<T> {
         LeaderView { leader, vote, gained }
     }
 
@@ -233,8 +228,8 @@ mod tests {
     fn every_step_between_two_standings_is_told_and_nothing_twice() {
         use LeadershipChange::{Changed, Gained, Lost};
         let (old, new) = (Vote::new_committed(2, 1), Vote::new_committed(5, 1));
-        let follows = standing(Some(3), Vote::new_committed(4, 3), false);
-        let (leads, settled) = (standing(Some(1), old, false), standing(Some(1), old, true));
+        let follows = view(Some(3), Vote::new_committed(4, 3), false);
+        let (leads, settled) = (view(Some(1), old, false), view(Some(1), old, true));
         let of = |from: LeaderView<T>, to: LeaderView<T>| from.changes(&to).collect::<Vec<_>>();
         assert_eq!(of(LeaderView::default(), leads), [Changed { leader: Some(1), vote: old }]);
         assert_eq!(of(leads, settled), [Gained { vote: old }]);
@@ -243,10 +238,10 @@ mod tests {
         assert_eq!(of(settled, follows), to_other);
         assert_eq!(of(leads, follows), to_other[1..], "without `Gained` there is no `Lost`");
         let led_again = [Lost { vote: old }, Changed { leader: Some(1), vote: new }, Gained { vote: new }];
-        assert_eq!(of(settled, standing(Some(1), new, true)), led_again);
-        let campaigns = standing(None, Vote::new(9, 1), false);
+        assert_eq!(of(settled, view(Some(1), new, true)), led_again);
+        let campaigns = view(None, Vote::new(9, 1), false);
         assert_eq!(
-            of(campaigns, standing(None, Vote::new(10, 1), false)),
+            of(campaigns, view(None, Vote::new(10, 1), false)),
             [],
             "there was no leader before either"
         );

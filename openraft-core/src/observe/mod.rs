@@ -1,9 +1,9 @@
-//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, the `journey` of each
-//! write and the `write_times`, a differing `state_hash`, and a `snapshot_failure`.
+//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, `write_spans`
+//! and `write_times`, a differing `state_hash`, and a `snapshot_failure`.
 
-pub(crate) mod journey;
 pub(crate) mod leadership;
 pub(crate) mod metrics;
 pub(crate) mod snapshot_failure;
 pub(crate) mod state_hash;
+pub(crate) mod write_spans;
 pub(crate) mod write_times;

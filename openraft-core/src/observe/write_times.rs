@@ -52,9 +52,9 @@ impl Counters {
 
 /// What was counted so far. Most groups of a node are idle, and have nothing here.
 #[derive(Clone, Default)]
-pub(crate) struct Counted(Arc<OnceLock<Box<[Counters; 2]>>>);
+pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Counters; 2]>>>);
 
-impl Counted {
+impl WriteCounters {
     pub(crate) fn read(&self) -> WriteTimes {
         let counters = self.0.get_or_init(Box::default);
         WriteTimes { commit: counters[0].read(), apply: counters[1].read() }
@@ -63,7 +63,7 @@ impl Counted {
 
 /// Batches of writes that are on their way.
 pub(crate) struct Stopwatch {
-    counted: Counted,
+    counted: WriteCounters,
     proposed: VecDeque<Batch>,
     committed: VecDeque<Batch>,
 }
@@ -77,12 +77,12 @@ struct Batch {
 }
 
 impl Stopwatch {
-    pub(crate) fn new(counted: Counted) -> Self {
+    pub(crate) fn new(counted: WriteCounters) -> Self {
         Self { counted, proposed: VecDeque::new(), committed: VecDeque::new() }
     }
 
     /// The counters, without the batches on their way.
-    pub(crate) fn counted(self) -> Counted {
+    pub(crate) fn counted(self) -> WriteCounters {
         self.counted
     }
 
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn each_write_counts_with_the_time_of_its_batch() {
-        let counted = Counted::default();
+        let counted = WriteCounters::default();
         let mut stopwatch = Stopwatch::new(counted.clone());
         stopwatch.start(at(0), 5, 3);
         stopwatch.start(at(1), 7, 2);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn what_a_deposed_leader_proposed_is_not_counted() {
-        let counted = Counted::default();
+        let counted = WriteCounters::default();
         let mut stopwatch = Stopwatch::new(counted.clone());
         stopwatch.start(at(0), 5, 3);
         stopwatch.stop();

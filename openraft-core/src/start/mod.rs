@@ -16,19 +16,19 @@ use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::apply::StateMachineLane;
 use crate::apply::applier::Applier;
-use crate::apply::chunks::Batches;
+use crate::apply::chunks::Chunks;
 use crate::apply::pending_writes::PendingWrites;
 use crate::core::{RaftCore, Work, run_core};
 use crate::handle::HandleState;
 use crate::host::Sleepers;
 use crate::inbox::gate::Gate;
-use crate::inbox::{Inbox, Owned};
+use crate::inbox::{Inbox, OwnedInbox};
 use crate::log::budget::{Budget, SharedBudget};
 use crate::log::reader::LogReader;
 use crate::log::tail::Tail;
 use crate::observe::leadership::Hooks;
 use crate::observe::snapshot_failure::LastSnapshot;
-use crate::observe::write_times::Counted;
+use crate::observe::write_times::WriteCounters;
 use crate::{InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
 use recover::{membership_at, recover};
 use restore::{Ask, Restoring, lacks_its_state};
@@ -160,7 +160,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             env: env.clone(),
             inbox: inbox.clone(),
             pending: pending.clone(),
-            batches: Batches { max_bytes: config.max_apply_bytes, state_hash_every: config.state_hash_every },
+            chunks: Chunks { max_bytes: config.max_apply_bytes, state_hash_every: config.state_hash_every },
             builder: None,
             using,
         });
@@ -169,7 +169,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let avoided = Arc::new(OnceLock::new());
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
-        let (write_times, last_snapshot) = (Counted::default(), LastSnapshot::default());
+        let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
         let work = Work::new(pending, write_times.clone());
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
@@ -187,7 +187,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             requires_token: requires_token.clone(),
             avoided: avoided.clone(),
             hooks: hooks.clone(),
-            inbox: Owned(inbox.clone()),
+            inbox: OwnedInbox(inbox.clone()),
             state_machine_done,
             host,
             fatal: fatal.clone(),

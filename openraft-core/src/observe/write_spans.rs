@@ -1,4 +1,4 @@
-//! `Journeys`: a span for each write on its way through this node, with which one can follow the write over all nodes by its log
+//! `WriteSpans`: a span for each write on its way through this node, with which one can follow the write over all nodes by its log
 //! id. `docs/monitoring.md` shows how.
 //!
 //! The spans have a target of their own. While nobody wants them, they cost one comparison for each batch of entries.
@@ -11,7 +11,7 @@ use tracing::{Level, Span};
 
 /// The spans of the writes that are in this node's log and not applied yet. Empty while no subscriber wants them.
 #[derive(Default)]
-pub(crate) struct Journeys(Option<Box<Spans>>);
+pub(crate) struct WriteSpans(Option<Box<Spans>>);
 
 #[derive(Default)]
 struct Spans {
@@ -22,7 +22,7 @@ struct Spans {
     committed: u64,
 }
 
-impl Journeys {
+impl WriteSpans {
     /// Node `id` has these entries in its log.
     pub(crate) fn begin<C: RaftTypeConfig>(&mut self, id: impl Display, entries: &EntryRange<C>) {
         if !tracing::enabled!(target: "openraft_core::writes", Level::TRACE) {
@@ -40,7 +40,7 @@ impl Journeys {
     }
 
     /// Whether any write has a span now.
-    pub(crate) fn are_followed(&self) -> bool {
+    pub(crate) fn any_is_open(&self) -> bool {
         self.0.is_some()
     }
 
