@@ -9,7 +9,7 @@ pub(crate) mod pending_writes;
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,7 +19,8 @@ use openraft_adapters::{
     SnapshotSource, StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_replication::SnapshotProvider;
-use tokio::sync::{Mutex, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::Fatal;
 use crate::inbox::Inbox;
@@ -35,8 +36,8 @@ pub(crate) struct StateMachineLane<C: RaftTypeConfig>(Arc<Worker<C>>);
 
 /// The commands for the state machine, and the task that carries them out.
 struct Worker<C: RaftTypeConfig> {
-    applier: Mutex<Applier<C>>,
-    commands: std::sync::Mutex<Commands<C>>,
+    applier: tokio::sync::Mutex<Applier<C>>,
+    commands: Mutex<Commands<C>>,
     /// How many of the core's commands are not completed yet.
     ordered: AtomicUsize,
     access: Option<Arc<dyn SnapshotAccess<C>>>,
@@ -57,7 +58,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         let access = applier.machine.snapshot_access();
         let (env, inbox) = (applier.env.clone(), applier.inbox.clone());
         let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
-        let (applier, ordered) = (Mutex::new(applier), AtomicUsize::new(0));
+        let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
         Self(Arc::new(Worker { applier, commands: commands.into(), ordered, access, env, inbox }))
     }
 
@@ -112,18 +113,14 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
 impl<C: RaftTypeConfig> Drop for StateMachineLane<C> {
     /// The task completes what was ordered before.
     fn drop(&mut self) {
-        self.0.commands().closed = true;
+        self.0.commands.lock().closed = true;
     }
 }
 
 impl<C: RaftTypeConfig> Worker<C> {
-    fn commands(&self) -> MutexGuard<'_, Commands<C>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a command, and starts the task if there is none. Drops the command if no more are taken.
     fn take(self: &Arc<Self>, command: StateMachineCommand<C>) {
-        let mut commands = self.commands();
+        let mut commands = self.commands.lock();
         if commands.closed {
             return;
         }
@@ -136,7 +133,7 @@ impl<C: RaftTypeConfig> Worker<C> {
 
     /// The next command. If there is none, the task ends.
     fn next(&self) -> Option<StateMachineCommand<C>> {
-        let mut commands = self.commands();
+        let mut commands = self.commands.lock();
         let next = commands.waiting.pop_front();
         if next.is_none() {
             (commands.under_way, commands.waiting) = (false, VecDeque::new());
@@ -152,7 +149,7 @@ impl<C: RaftTypeConfig> Worker<C> {
             Err(panic) => Fatal::Panicked(panic_text(&*panic)),
         };
         let left = {
-            let mut commands = self.commands();
+            let mut commands = self.commands.lock();
             commands.closed = true;
             std::mem::take(&mut commands.waiting)
         };
@@ -186,7 +183,7 @@ pub(crate) struct WeakSnapshots<C: RaftTypeConfig>(Weak<Worker<C>>);
 impl<C: RaftTypeConfig> WeakSnapshots<C> {
     /// `None` if the core has ended.
     pub(crate) fn upgrade(&self) -> Option<Snapshots<C>> {
-        self.0.upgrade().filter(|worker| !worker.commands().closed).map(Snapshots)
+        self.0.upgrade().filter(|worker| !worker.commands.lock().closed).map(Snapshots)
     }
 }
 

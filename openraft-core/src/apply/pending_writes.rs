@@ -5,10 +5,11 @@
 //! deadline passes, or when the node ends. So a caller gets an answer even if the state machine blocks, fails or panics.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 use openraft_engine::Timestamp;
+use parking_lot::Mutex;
 
 use crate::WriteError;
 use crate::inbox::write_caller::{WriteCaller, WriteResult};
@@ -46,18 +47,14 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         Self(Arc::default())
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<PendingWrite<C>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.0.lock().is_empty()
     }
 
     /// Adds writes in ascending order of their indexes. Returns those that waited at the same indexes or later: this node
     /// proposed them when it led before, and its log no longer has them.
     pub(crate) fn push(&self, writes: Vec<PendingWrite<C>>) -> VecDeque<PendingWrite<C>> {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         if held.is_empty() {
             *held = writes.into();
             return VecDeque::new();
@@ -71,7 +68,7 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
 
     /// Removes and returns the writes up to `index`.
     pub(crate) fn take_through(&self, index: u64) -> VecDeque<PendingWrite<C>> {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         if held.back().is_none_or(|last| last.log_id.index <= index) {
             return std::mem::take(&mut held);
         }
@@ -81,12 +78,12 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
 
     /// Removes and returns all writes.
     pub(crate) fn take_all(&self) -> VecDeque<PendingWrite<C>> {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut self.0.lock())
     }
 
     /// The writes from `index` on must be answered by `deadline`, if theirs is later. Returns whether there are any.
     pub(crate) fn limit_from(&self, index: u64, deadline: Timestamp) -> bool {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         let begin = held.partition_point(|write| write.log_id.index < index);
         held.range_mut(begin..).for_each(|write| write.deadline = write.deadline.min(deadline));
         begin < held.len()
@@ -94,7 +91,7 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
 
     /// Removes and returns the writes whose deadline has passed. Also returns the earliest deadline of the others.
     pub(crate) fn take_late(&self, now: Timestamp) -> (Vec<PendingWrite<C>>, Option<Timestamp>) {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         let (mut late, mut earliest) = (Vec::new(), None::<Timestamp>);
         for write in std::mem::take(&mut *held) {
             if write.deadline <= now {

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -24,6 +24,7 @@ use openraft_adapters::{
     Env, FormReply, FormRequest, FormationNetwork, FormationServer, Identity, IdentityStore, RaftTypeConfig,
     ReplicaOf, StorageError,
 };
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, watch};
 
@@ -138,7 +139,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// If the log contains a membership, call this before the node answers any other node. [`form`](Self::form) calls
     /// it itself. Call it again when the membership changes.
     pub fn set_formed(&self, members: BTreeMap<C::NodeId, StoreId>) {
-        self.state().formed = Some(members);
+        self.state.lock().formed = Some(members);
         self.status.send_modify(|status| status.formed = true);
     }
 
@@ -250,7 +251,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// Records the store of a peer durably, unless one is recorded already. Returns the recorded one.
     async fn record(&self, peer: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
         let recorded = self.identity.record_peer(peer).await?;
-        if self.state().known.insert(recorded.node_id, recorded.store_id).is_none() {
+        if self.state.lock().known.insert(recorded.node_id, recorded.store_id).is_none() {
             self.news.notify_one();
         }
         Ok(recorded)
@@ -261,7 +262,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// # Errors
     /// The reason to wait.
     fn compare(&self, theirs: &BTreeMap<C::NodeId, StoreId>) -> Result<(), String> {
-        let ours = &self.state().known;
+        let ours = &self.state.lock().known;
         for id in self.list.keys() {
             match (ours.get(id), theirs.get(id)) {
                 (Some(our), Some(their)) if our == their => {}
@@ -287,7 +288,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// All nodes agree: records the cluster and returns its initial membership.
     async fn finish(&self) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         self.identity.record_cluster(self.cluster_id).await?;
-        let known = self.state().known.clone();
+        let known = self.state.lock().known.clone();
         let nodes: InitialNodes<C::NodeId, C::Node> =
             self.list.iter().map(|(id, node)| (*id, (known[id], node.clone()))).collect();
         self.set_formed(nodes.iter().map(|(id, (store_id, _))| (*id, *store_id)).collect());
@@ -313,10 +314,6 @@ impl<C: RaftTypeConfig> Formation<C> {
             }
             changed
         });
-    }
-
-    fn state(&self) -> MutexGuard<'_, FormationProgress<C::NodeId>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The reason to refuse a request, apart from the store of the node that asks.
@@ -378,7 +375,7 @@ impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
         if let Some(reason) = self.objection(&me, &request) {
             return FormReply::Refused { reason };
         }
-        let formed = self.state().formed.clone();
+        let formed = self.state.lock().formed.clone();
         if let Some(members) = formed {
             return match members.get(&asker.node_id) {
                 Some(store_id) if *store_id == asker.store_id => {
@@ -399,7 +396,7 @@ impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
         }
         match self.record(asker).await {
             Ok(recorded) if recorded == asker => {
-                FormReply::Recorded { from: me.replica, known: self.state().known.clone() }
+                FormReply::Recorded { from: me.replica, known: self.state.lock().known.clone() }
             }
             Ok(recorded) => FormReply::Refused { reason: wiped(my_id, asker, recorded.store_id) },
             Err(error) => FormReply::Refused { reason: format!("node {my_id} cannot record you: {error}") },

@@ -21,19 +21,19 @@ struct Disk {
 #[async_trait]
 impl IdentityStore<T> for Disk {
     fn identity(&self) -> Identity<u64> {
-        self.identity.lock().unwrap().clone()
+        self.identity.lock().clone()
     }
 
     async fn record_peer(&self, peer: Replica<u64>) -> Result<Replica<u64>, StorageError> {
         tokio::task::yield_now().await;
-        let store_id = *self.peers.lock().unwrap().entry(peer.node_id).or_insert(peer.store_id);
+        let store_id = *self.peers.lock().entry(peer.node_id).or_insert(peer.store_id);
         tokio::task::yield_now().await;
         Ok(Replica { node_id: peer.node_id, store_id })
     }
 
     async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
         tokio::task::yield_now().await;
-        self.identity.lock().unwrap().cluster_id = Some(cluster_id);
+        self.identity.lock().cluster_id = Some(cluster_id);
         Ok(())
     }
 }
@@ -74,8 +74,7 @@ impl Wires {
     }
 
     fn cut_at_random(&self) {
-        *self.cut.lock().unwrap() =
-            [(1, 2), (1, 3), (2, 3)].into_iter().filter(|_| self.draw(3) == 0).collect();
+        *self.cut.lock() = [(1, 2), (1, 3), (2, 3)].into_iter().filter(|_| self.draw(3) == 0).collect();
     }
 
     async fn travel(&self, target: u64) -> Result<(), NetworkError> {
@@ -99,10 +98,10 @@ impl FormationNetwork<T> for Wires {
     ) -> Result<FormReply<u64>, NetworkError> {
         self.travel(target).await?;
         let pair = (target.min(request.from.node_id), target.max(request.from.node_id));
-        if self.cut.lock().unwrap().contains(&pair) {
+        if self.cut.lock().contains(&pair) {
             return Err(NetworkError::unreachable_because(format!("node {target}"), "no route"));
         }
-        let server = self.running.lock().unwrap().get(&target).cloned();
+        let server = self.running.lock().get(&target).cloned();
         let Some(server) = server else {
             return Err(NetworkError::unreachable_because(format!("node {target}"), "nobody listens"));
         };
@@ -157,26 +156,26 @@ impl World {
     fn start_with(&mut self, id: u64, list: BTreeMap<u64, BasicNode>) {
         let disk = self.disks[&id].clone();
         let formation = Arc::new(Formation::<T>::new(disk.clone(), list));
-        if let Some(nodes) = &*disk.log.lock().unwrap() {
+        if let Some(nodes) = &*disk.log.lock() {
             formation.set_formed(nodes.iter().map(|(id, (store, _))| (*id, *store)).collect());
         }
-        self.wires.running.lock().unwrap().insert(id, formation.clone());
+        self.wires.running.lock().insert(id, formation.clone());
         let (env, wires, formed) = (self.env.clone(), self.wires.clone(), self.formed.clone());
         let task = self.env.spawn("forming", async move {
-            if disk.log.lock().unwrap().is_some() {
+            if disk.log.lock().is_some() {
                 return;
             }
             if let Ok(nodes) = formation.form(wires.as_ref(), &env).await {
-                formed.lock().unwrap().push(nodes.clone());
+                formed.lock().push(nodes.clone());
                 tokio::task::yield_now().await;
-                *disk.log.lock().unwrap() = Some(nodes);
+                *disk.log.lock() = Some(nodes);
             }
         });
         self.tasks.insert(id, task);
     }
 
     fn stop(&mut self, id: u64) {
-        self.wires.running.lock().unwrap().remove(&id);
+        self.wires.running.lock().remove(&id);
         if let Some(task) = self.tasks.remove(&id) {
             task.abort();
         }
@@ -188,17 +187,17 @@ impl World {
 
     /// The nodes whose log contains a membership.
     fn in_cluster(&self) -> Vec<u64> {
-        let formed = self.disks.iter().filter(|(_, disk)| disk.log.lock().unwrap().is_some());
+        let formed = self.disks.iter().filter(|(_, disk)| disk.log.lock().is_some());
         formed.map(|(id, _)| *id).collect()
     }
 
     fn memberships(&self) -> BTreeSet<Nodes> {
-        self.formed.lock().unwrap().iter().cloned().collect()
+        self.formed.lock().iter().cloned().collect()
     }
 
     /// What node `id` reports that it waits for from `peer`.
     fn waits_for(&self, id: u64, peer: u64) -> String {
-        let status = self.wires.running.lock().unwrap()[&id].status();
+        let status = self.wires.running.lock()[&id].status();
         let status = status.borrow();
         match &status.peers[&peer] {
             PeerFormation::Waiting { reason } => reason.clone(),
@@ -223,7 +222,7 @@ async fn three_empty_nodes_form_one_cluster_within_two_seconds_of_the_last_start
     assert_eq!(stores.collect::<Vec<_>>(), [1, 2, 3]);
     let expected = Some(cluster_id("test", &list(&[1, 2, 3])));
     assert!(world.disks.values().all(|disk| disk.identity().cluster_id == expected));
-    assert_eq!(world.wires.running.lock().unwrap()[&1].status().borrow().to_string(), "in a cluster");
+    assert_eq!(world.wires.running.lock()[&1].status().borrow().to_string(), "in a cluster");
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,7 +242,7 @@ async fn without_one_of_them_the_others_wait_and_say_for_whom() {
     assert_eq!(world.in_cluster(), [0; 0]);
     assert!(world.waits_for(1, 3).contains("nobody listens"), "{}", world.waits_for(1, 3));
     assert!(world.waits_for(1, 2).contains("node 3"), "{}", world.waits_for(1, 2));
-    let status = world.wires.running.lock().unwrap()[&1].status().borrow().to_string();
+    let status = world.wires.running.lock()[&1].status().borrow().to_string();
     assert!(status.starts_with("forming a cluster: waiting for node 2: "), "{status}");
 }
 
@@ -288,7 +287,7 @@ async fn a_node_wiped_before_all_agreed_keeps_the_cluster_from_forming_and_all_s
 #[tokio::test(start_paused = true)]
 async fn no_node_forms_with_a_store_that_another_has_not_recorded() {
     let mut world = World::new(None);
-    world.wires.cut.lock().unwrap().insert((2, 3));
+    world.wires.cut.lock().insert((2, 3));
     (1..=3).for_each(|id| world.start(id));
     world.minutes(60).await;
     // Node 1 was told by both that it is recorded. Had it formed, node 2 would now form with another node 3.
@@ -300,7 +299,7 @@ async fn no_node_forms_with_a_store_that_another_has_not_recorded() {
     );
     world.wipe(3);
     world.start(3);
-    world.wires.cut.lock().unwrap().clear();
+    world.wires.cut.lock().clear();
     world.minutes(60).await;
     assert_eq!(world.memberships().len(), 0);
     assert!(world.waits_for(2, 1).contains("for node 3"), "{}", world.waits_for(2, 1));
@@ -341,7 +340,7 @@ async fn a_node_that_crashed_between_cluster_id_and_log_forms_again_with_the_sam
     (1..=3).for_each(|id| world.start(id));
     world.minutes(1).await;
     world.stop(3);
-    *world.disks[&3].log.lock().unwrap() = None;
+    *world.disks[&3].log.lock() = None;
     world.start(3);
     world.minutes(1).await;
     assert_eq!(world.in_cluster(), [1, 2, 3]);
@@ -365,7 +364,7 @@ async fn a_list_without_the_node_or_of_another_cluster_is_an_error_at_once() {
 async fn an_asker_is_refused_for_every_mistake_in_its_request() {
     let mut world = World::new(None);
     world.start(1);
-    let server = world.wires.running.lock().unwrap()[&1].clone();
+    let server = world.wires.running.lock()[&1].clone();
     let request = |change: fn(&mut FormRequest<u64>)| {
         let mut request = FormRequest {
             from: Replica { node_id: 2, store_id: StoreId(2) },
@@ -431,7 +430,7 @@ async fn bad_day(seed: u64, wipes: bool) -> World {
         world.env.sleep(Duration::from_millis(world.wires.draw(100))).await;
         world.start(id);
     }
-    world.wires.cut.lock().unwrap().clear();
+    world.wires.cut.lock().clear();
     world.minutes(1).await;
     world
 }

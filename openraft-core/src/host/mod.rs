@@ -7,10 +7,11 @@ pub(crate) mod heartbeat_limit;
 pub(crate) mod sleeping;
 pub(crate) mod tickets;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_adapters::Env;
+use parking_lot::Mutex;
 
 use crate::Config;
 use heartbeat_limit::HeartbeatLimit;
@@ -35,7 +36,7 @@ impl Host {
 
     /// Groups with the same configuration have it only once in memory.
     pub(crate) fn share(&self, config: Config) -> Arc<Config> {
-        let mut last = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.config.lock();
         match &*last {
             Some(last) if **last == config => last.clone(),
             _ => last.insert(Arc::new(config)).clone(),

@@ -5,11 +5,12 @@
 //! knows where it is. The next message or deadline wakes the core: it gets a task again, and continues.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::Env;
 use openraft_engine::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
@@ -54,7 +55,7 @@ impl SleepSlot {
     /// Wakes the sleeper, unless it was woken already.
     pub(crate) fn wake(self) {
         let (woken, last) = {
-            let mut table = self.sleepers.table();
+            let mut table = self.sleepers.0.table.lock();
             let woken = table.sleeping.remove(&self.at);
             (woken, table.sleeping.is_empty())
         };
@@ -73,11 +74,7 @@ impl SleepingCores {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.table().sleeping.len()
-    }
-
-    fn table(&self) -> MutexGuard<'_, SleepTable> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.table.lock().sleeping.len()
     }
 
     /// Keeps `sleeper` until something wakes it, or about `longest` has passed. The caller then calls [`watch`](Self::watch).
@@ -93,7 +90,7 @@ impl SleepingCores {
         if longest >= LONG_SLEEP {
             until = Timestamp::from_nanos(until.as_nanos().div_ceil(SECOND_NS).saturating_mul(SECOND_NS));
         }
-        let mut table = self.table();
+        let mut table = self.0.table.lock();
         if table.closed {
             return Err(sleeper);
         }
@@ -111,7 +108,7 @@ impl SleepingCores {
     /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper needs to be dropped must be
     /// free: in a runtime that has ended, the task is dropped at once, and all sleepers with it.
     pub(crate) fn watch(&self) {
-        let mut table = self.table();
+        let mut table = self.0.table.lock();
         if table.sleeping.is_empty() || std::mem::replace(&mut table.watched, true) {
             return;
         }
@@ -132,7 +129,7 @@ struct TimerTask {
 impl Drop for TimerTask {
     fn drop(&mut self) {
         if !self.done {
-            let mut table = self.sleepers.table();
+            let mut table = self.sleepers.0.table.lock();
             table.closed = true;
             let dropped = std::mem::take(&mut table.sleeping);
             drop(table);
@@ -159,14 +156,14 @@ impl TimerTask {
 
     /// The next deadline. If nobody sleeps any more, the task ends.
     fn next(&mut self) -> Option<Timestamp> {
-        let mut table = self.sleepers.table();
+        let mut table = self.sleepers.0.table.lock();
         let next = table.sleeping.first_key_value().map(|((until, _), _)| *until);
         (table.watched, self.done) = (next.is_some(), next.is_none());
         next
     }
 
     fn take_due(&self, now: Timestamp) -> Option<Box<dyn Sleeper>> {
-        let mut table = self.sleepers.table();
+        let mut table = self.sleepers.0.table.lock();
         let first = table.sleeping.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }

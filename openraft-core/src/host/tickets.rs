@@ -5,7 +5,9 @@
 //! If none is free, it waits until another core gives one back.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 /// A core that waits for a ticket.
 pub(crate) trait Candidate: Send + Sync {
@@ -42,26 +44,22 @@ impl Tickets {
         Self(Arc::new(Mutex::new(TicketQueue { free: count.max(1), waiting: VecDeque::new() })))
     }
 
-    fn state(&self) -> MutexGuard<'_, TicketQueue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A ticket, if one is free.
     pub(crate) fn take(&self) -> Option<Ticket> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.free = state.free.checked_sub(1)?;
         Some(Ticket(Some(self.clone())))
     }
 
     /// Invites `candidate` when a ticket is free and all who came before have had theirs.
     pub(crate) fn wait(&self, candidate: Weak<dyn Candidate>) {
-        self.state().waiting.push_back(candidate);
+        self.0.lock().waiting.push_back(candidate);
     }
 
     /// Gives a ticket to the next who waits.
     fn pass_on(self) {
         loop {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             let Some(next) = state.waiting.pop_front() else {
                 state.free += 1;
                 return;
@@ -93,7 +91,7 @@ mod tests {
             if self.ended {
                 return Err(ticket);
             }
-            *self.ticket.lock().unwrap() = Some(ticket);
+            *self.ticket.lock() = Some(ticket);
             Ok(())
         }
     }
@@ -107,7 +105,7 @@ mod tests {
         }
 
         fn leave(&self) -> bool {
-            let ticket = self.ticket.lock().unwrap().take();
+            let ticket = self.ticket.lock().take();
             ticket.is_some()
         }
     }
@@ -121,7 +119,7 @@ mod tests {
         drop(Group::wait(&tickets, false));
         let (third, fourth) = (Group::wait(&tickets, false), Group::wait(&tickets, false));
         drop(first);
-        assert!(third.ticket.lock().unwrap().is_some() && fourth.ticket.lock().unwrap().is_none());
+        assert!(third.ticket.lock().is_some() && fourth.ticket.lock().is_none());
         assert!(tickets.take().is_none(), "the ticket is taken again");
         assert!(third.leave() && fourth.leave(), "the ticket went on");
         drop((second, ended));

@@ -15,10 +15,11 @@ pub(crate) mod write_caller;
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use openraft_adapters::{RaftTypeConfig, StorageError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::host::sleeping::SleepSlot;
@@ -147,10 +148,6 @@ impl<C: RaftTypeConfig> Inbox<C> {
         Arc::new(Self { inner: Mutex::new(inner), events: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, InboxState<C>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds something to the queues and wakes the core.
     fn put(&self, put: impl FnOnce(&mut Queues<C>)) -> Result<(), Closed> {
         self.put_and_wake_if(|_| true, put)
@@ -162,7 +159,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         is_awaited: impl FnOnce(Awaited) -> bool,
         put: impl FnOnce(&mut Queues<C>),
     ) -> Result<(), Closed> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return Err(Closed);
         }
@@ -218,7 +215,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Tells the core that the last handle was dropped.
     pub(crate) fn abandon(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.abandoned = true;
         let idle = inner.idle.take();
         drop(inner);
@@ -232,7 +229,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     /// # Errors
     /// The core, if it must continue.
     pub(crate) fn sleep<T>(&self, core: T, store: impl FnOnce(T) -> Result<SleepSlot, T>) -> Result<(), T> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.waiting.is_empty() || inner.abandoned {
             return Err(core);
         }
@@ -243,7 +240,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Gives back the memory of the queues, if nothing waits.
     pub(crate) fn shrink(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
             inner.waiting = Queues::default();
         }
@@ -251,7 +248,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Moves everything that waits now to `taken`.
     pub(crate) fn take(&self, taken: &mut Queues<C>) {
-        taken.refill(&mut self.lock().waiting);
+        taken.refill(&mut self.inner.lock().waiting);
     }
 
     /// Moves everything that waits to `taken`. Returns whether anything waited.
@@ -259,7 +256,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     /// # Errors
     /// If the node was abandoned and nothing waits.
     pub(crate) fn take_any(&self, taken: &mut Queues<C>) -> Result<bool, Closed> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let waits = !inner.waiting.is_empty();
         taken.refill(&mut inner.waiting);
         if waits || !inner.abandoned { Ok(waits) } else { Err(Closed) }
@@ -276,7 +273,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
         awaited: Awaited,
         taken: &mut Queues<C>,
     ) -> Poll<Result<(), Closed>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
             if inner.abandoned {
                 return Poll::Ready(Err(Closed));
@@ -290,7 +287,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Closes the inbox when the core ends, and returns what still waits. From now on, senders get an error.
     pub(crate) fn close(&self) -> Queues<C> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.closed = true;
         let waiting = std::mem::take(&mut inner.waiting);
         drop(inner);
@@ -313,7 +310,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
             // Register before the check, so that no event is missed.
             event.as_mut().enable();
             // The core publishes its last metrics before it closes the inbox.
-            let closed = self.lock().closed;
+            let closed = self.inner.lock().closed;
             match seen() {
                 Some(found) => return Ok(found),
                 None if closed => return Err(Closed),

@@ -1,9 +1,10 @@
 //! `WriteCaller`: the channel to the caller of a write. Several writes may have one caller, who gets one answer for
 //! all.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{ForwardToLeader, WriteError};
@@ -78,16 +79,12 @@ impl<C: RaftTypeConfig> WriteCaller<C> {
 }
 
 impl<C: RaftTypeConfig> ManyReplies<C> {
-    fn lock(&self) -> MutexGuard<'_, Option<Collected<C>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn has_replies(&self) -> bool {
-        self.lock().as_ref().is_some_and(|collected| !collected.replies.is_empty())
+        self.0.lock().as_ref().is_some_and(|collected| !collected.replies.is_empty())
     }
 
     fn add(&self, result: WriteResult<C>) {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         // The caller has already got an earlier error as the answer.
         let Some(collected) = held.as_mut() else { return };
         let answer = match result {

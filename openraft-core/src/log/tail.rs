@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig};
 use openraft_replication::TailReader;
+use parking_lot::Mutex;
 
 use crate::log::budget::Budget;
 
@@ -37,7 +38,7 @@ struct TailState<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Drop for Tail<C> {
     fn drop(&mut self) {
-        self.budget.tail_changed(self.lock().weight, 0);
+        self.budget.tail_changed(self.inner.lock().weight, 0);
     }
 }
 
@@ -181,13 +182,9 @@ impl<C: RaftTypeConfig> Tail<C> {
         Self { budget, inner: Mutex::new(inner) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, TailState<C>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds the next entries. The budget has already reserved their weight.
     pub(crate) fn push(&self, entries: EntryRange<C>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         debug_assert!(
             inner.end().is_none_or(|end| entries.first_index() == Some(end)),
             "entries must follow the tail without a gap"
@@ -205,7 +202,7 @@ impl<C: RaftTypeConfig> Tail<C> {
     /// Entries before `end` are flushed and are no longer needed in memory. They may be dropped, and no longer count in
     /// the budget.
     pub(crate) fn settle(&self, end: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let before = inner.weight;
         inner.settle(end, &self.budget);
         self.budget.tail_changed(before, inner.weight);
@@ -215,7 +212,7 @@ impl<C: RaftTypeConfig> Tail<C> {
     /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
     /// that are committed but not applied.
     pub(crate) fn advance(&self, reached: LogProgress) -> (u64, u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let before = inner.weight;
         inner.move_mark(|inner| &mut inner.committed, reached.committed);
         inner.move_mark(|inner| &mut inner.applied, reached.applied);
@@ -229,7 +226,7 @@ impl<C: RaftTypeConfig> Tail<C> {
 
     /// Drops all entries that may be dropped.
     pub(crate) fn clear(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let before = inner.weight;
         inner.evict(0);
         inner.parts.shrink_to_fit();
@@ -238,7 +235,7 @@ impl<C: RaftTypeConfig> Tail<C> {
 
     /// Removes the entries from `since` on, because the log was truncated there.
     pub(crate) fn truncate(&self, since: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let mut gone = 0;
         let (end, released) = (inner.end().unwrap_or(since), inner.settled.behind);
         let lost =
@@ -264,7 +261,7 @@ impl<C: RaftTypeConfig> Tail<C> {
 
     /// The log was purged up to `upto`. If it is empty now, as after an installed snapshot, the tail is emptied too.
     pub(crate) fn purge(&self, upto: LogIdOf<C>, log_end: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.purged = Some(upto);
         if log_end == upto.index + 1 {
             let released = inner.settled.behind;
@@ -280,7 +277,7 @@ impl<C: RaftTypeConfig> Tail<C> {
 
     /// The entries of `indexes` that are in memory. The first ones may be missing, because the tail drops old entries.
     pub(crate) fn suffix(&self, indexes: Range<u64>) -> EntryRange<C> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut found = EntryRange::empty();
         for part in inner.overlapping(indexes.clone()) {
             found.push(part.slice(indexes.clone()));
@@ -291,7 +288,7 @@ impl<C: RaftTypeConfig> Tail<C> {
 
 impl<C: RaftTypeConfig> TailReader<C> for Tail<C> {
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Option<EntryRange<C>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if inner.first().is_none_or(|first| indexes.start < first) || inner.end() <= Some(indexes.start) {
             return None;
         }
@@ -315,7 +312,7 @@ impl<C: RaftTypeConfig> TailReader<C> for Tail<C> {
     }
 
     fn log_id_at(&self, index: u64) -> Option<LogIdOf<C>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if let Some(purged) = inner.purged.filter(|purged| purged.index == index) {
             return Some(purged);
         }
@@ -367,7 +364,7 @@ mod tests {
     fn of_the_entries_that_no_follower_lacks_only_the_newest_stay() {
         let (budget, tail, one) = tail(100_000);
         // Four of these batches may stay.
-        let (batch, first) = (KEPT_BYTES / one / 4, || tail.lock().first().unwrap());
+        let (batch, first) = (KEPT_BYTES / one / 4, || tail.inner.lock().first().unwrap());
         (0..16).for_each(|nth| push(&budget, &tail, nth * batch..(nth + 1) * batch));
         let end = 16 * batch;
         let reached = LogProgress { flushed: 8 * batch, committed: end, applied: end, replicated: None };
@@ -391,9 +388,9 @@ mod tests {
         (0..100).for_each(|index| push(&budget, &tail, index..index + 1));
         let reached = LogProgress { flushed: 100, committed: 100, applied: 100, replicated: Some(10) };
         tail.advance(reached);
-        assert_eq!(tail.lock().first(), Some(9));
+        assert_eq!(tail.inner.lock().first(), Some(9));
         tail.advance(LogProgress { replicated: Some(100), ..reached });
-        assert_eq!(tail.lock().first(), Some(100 - KEPT_PARTS as u64));
+        assert_eq!(tail.inner.lock().first(), Some(100 - KEPT_PARTS as u64));
     }
 
     #[test]

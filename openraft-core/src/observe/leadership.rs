@@ -109,6 +109,8 @@ impl<C: RaftTypeConfig> UrgentMetrics<C> {
 }
 
 /// The hooks of a node. Each hook has a task of its own, so that a slow one delays neither the core nor other hooks.
+///
+/// The lock is the standard one, because [`LeadershipGuard`] would not be `UnwindSafe` with that of `parking_lot`.
 pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<HooksState<C>>);
 
 struct HooksState<C: RaftTypeConfig> {

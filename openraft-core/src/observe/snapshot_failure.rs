@@ -1,8 +1,9 @@
 //! `SnapshotFailure`: why a node has no newer snapshot.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft_adapters::StorageError;
+use parking_lot::Mutex;
 
 /// The last snapshot that a node began to build or to install has failed. The node goes on without it, and cannot purge its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,17 +20,13 @@ pub struct SnapshotFailure {
 pub(crate) struct LastSnapshot(Arc<Mutex<Option<Box<SnapshotFailure>>>>);
 
 impl LastSnapshot {
-    fn lock(&self) -> MutexGuard<'_, Option<Box<SnapshotFailure>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn failure(&self) -> Option<SnapshotFailure> {
-        self.lock().as_deref().cloned()
+        self.0.lock().as_deref().cloned()
     }
 
     /// A snapshot was built or installed, or has failed with this `error`.
     pub(crate) fn note(&self, error: Option<&StorageError>) {
-        let mut last = self.lock();
+        let mut last = self.0.lock();
         let in_a_row = last.as_ref().map_or(0, |failure| failure.in_a_row) + 1;
         *last = error.map(|error| Box::new(SnapshotFailure { in_a_row, cause: error.to_string() }));
     }
