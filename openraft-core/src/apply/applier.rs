@@ -51,7 +51,7 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) in_use: bool,
     /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
     pub(crate) missing: Option<u64>,
-    /// The last entry whose effect is in the state. Chunks and snapshots are checked against it here, because the state may
+    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here, because the state may
     /// have moved on since the engine ordered them.
     pub(crate) applied: Option<LogIdOf<C>>,
     /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a damaged entry,

@@ -169,6 +169,7 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
     fn resume(self) -> RaftCore<C> {
         let leader_view = LeaderView::of(&self.engine);
         let urgent = UrgentMetrics::of(&self.engine, leader_view);
+        let config = self.config.clone();
         let mut core = self.with_work(|kept| Work {
             responders: PendingCalls::after(kept.calls),
             follower_reads: FollowerReads::after(kept.questions),
@@ -181,7 +182,7 @@ impl<C: RaftTypeConfig> RaftCore<C, Kept<C>> {
             repair: kept.repair.map(|repair| *repair).unwrap_or_default(),
             leader_view,
             urgent,
-            ..Work::new(kept.pending, kept.times)
+            ..Work::new(&config, kept.pending, kept.times)
         });
         for target in core.engine.replications() {
             let id = target.replica.node_id;

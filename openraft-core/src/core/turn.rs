@@ -25,9 +25,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// One turn. Messages are handled before writes, because they may change who leads.
     pub(super) async fn turn(&mut self) -> Result<(), End> {
         self.take_work().await?;
-        if !self.gathers() {
-            self.let_others_write().await;
-        }
+        self.gather_writes().await;
         // Read after the last message was taken, so that none of them arrived later than `now`.
         let now = self.env.now();
         if self.log.is_set_back() {
@@ -68,12 +66,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(())
     }
 
-    /// Whether earlier turns have left messages or writes to handle. During a leader transfer, writes stay in their queue
-    /// until it is known who leads.
+    /// Whether earlier turns have left messages or writes to handle.
     fn has_work(&self) -> bool {
-        let taken = &self.work.taken;
-        let writes = !taken.writes.is_empty() && !self.engine.holds_proposals() && !self.gathers();
-        writes || !taken.messages.is_empty()
+        self.has_writes_to_handle() || !self.work.taken.messages.is_empty()
     }
 
     /// Waits until there is something to do, then takes all that is ready.
@@ -154,7 +149,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Sets the timer to the core's nearest deadline, and returns that deadline.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
-        let gathers_until = self.gathers_until();
+        let gathers_until = self.writes_wait_until();
         let work = &mut self.work;
         let nearest = Timestamp::earliest([
             gathers_until,
@@ -189,7 +184,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Notification::Applied { log_id } => {
                 if self.engine.is_leader() {
                     let before = self.engine.applied().next_index();
-                    self.work.answered = (log_id.index + 1).saturating_sub(before) as usize;
+                    self.work.batching.answered((log_id.index + 1).saturating_sub(before) as usize);
                 }
                 self.work.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);

@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
-        let work = Work::new(pending, write_times.clone());
+        let work = Work::new(&config, pending, write_times.clone());
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
             config: config.clone(),
