@@ -189,7 +189,7 @@ impl Config {
     pub(crate) fn engine_config<NID: NodeId>(&self, replica: Replica<NID>) -> EngineConfig<NID> {
         let store = replica.store_id.0;
         EngineConfig {
-            heartbeat_interval: Duration::from_millis(self.heartbeat_interval_ms),
+            heartbeat_interval: self.heartbeat_interval(),
             election_timeout_min: Duration::from_millis(self.election_timeout_min_ms),
             election_timeout_max: Duration::from_millis(self.election_timeout_max_ms),
             pre_vote: self.pre_vote,
@@ -208,6 +208,10 @@ impl Config {
             max_waiting_reads: self.max_waiting_reads,
             ..EngineConfig::new(replica, self.seed ^ store as u64 ^ (store >> 64) as u64)
         }
+    }
+
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        Duration::from_millis(self.heartbeat_interval_ms)
     }
 
     pub(crate) fn election_timeout_max(&self) -> Duration {

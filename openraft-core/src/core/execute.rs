@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftNetwork, RaftTypeConfig, Tuning};
+use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftNetwork, RaftTypeConfig};
 use openraft_engine::{
     Command, LogIdOptionExt, OwnPayload, ReplicationTarget, SavedVote, TimeoutNowRequest, Timestamp,
     VoteRequest,
@@ -13,17 +13,14 @@ use openraft_replication::{
     LeaderUpdate, ReplicationConfig, ReplicationContext, ReplicationHandle, Slot, spawn_replication,
 };
 
-use super::{PeerNetwork, RaftCore, Replicate, Replication};
+use super::notices::{Notice, Reason};
+use super::{PeerNetwork, RaftCore, Replication};
 use crate::Fatal;
 use crate::apply::applier::StateMachineCommand;
+use crate::host::heartbeat_limit::Load;
 use crate::inbox::message::RaftMsg;
 use crate::log::tail::LogProgress;
 use crate::observe::leadership::LeaderView;
-
-/// How long after a commit the followers get a notice of it, unless an append tells them earlier.
-const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
-/// How long followers that the quorum does not need may wait for entries.
-const SPARE_LAG: Duration = Duration::from_millis(10);
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Carries out what the engine has ordered. `input` are the entries of the call just made.
@@ -97,15 +94,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     self.state_machine.order(StateMachineCommand::InstallSnapshot { meta });
                 }
                 Command::RebuildReplications { start, stop } => self.rebuild_replications(start, &stop),
-                Command::ReplicateInputEntries { .. } => {
-                    self.work.replicate.get_or_insert_default();
-                }
-                Command::ReplicateCommitted { .. } => self.work.commit_untold = true,
-                Command::SendHeartbeat { position } => {
-                    let replicate = self.work.replicate.get_or_insert_default();
-                    (replicate.heartbeat, replicate.to_all) = (true, true);
-                    replicate.position = position;
-                }
+                Command::ReplicateInputEntries { .. } => self.work.notices.entries(),
+                Command::ReplicateCommitted { .. } => self.work.notices.committed(),
+                Command::SendHeartbeat { position } => self.work.notices.heartbeat(position),
                 Command::SendVote { to, node, request } => self.send_vote(to, &node, request),
                 Command::SendTimeoutNow { to, node, request } => self.send_timeout_now(to, &node, request),
                 Command::Respond { token, reply } => self.respond(token, reply),
@@ -159,7 +150,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     }
 
     /// Submits what the turn gathered, tells the followers and publishes the metrics.
-    pub(super) fn finish_turn(&mut self, now: Timestamp) -> Result<(), Fatal> {
+    pub(super) fn finish_turn(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
         self.stay_awake_after_write(now);
@@ -174,10 +165,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.time_writes(now);
         self.time_retries(now);
         self.work.turn_over = false;
-        self.note_untold_commit(now);
-        if let Some(replicate) = self.work.replicate.take() {
-            (self.work.commit_untold, self.work.commit_due) = (false, None);
-            self.tell_followers(now, replicate);
+        if let Some(notice) = self.work.notices.take(now, load) {
+            self.tell_followers(now, notice);
         }
         self.work.undecided = self.tail.advance(LogProgress {
             flushed: self.engine.flushed().next_index(),
@@ -206,55 +195,38 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if allowed && matches!(entry.payload, EntryPayload::Blank) { entry.made_up() } else { entry }
     }
 
-    /// Followers learn of a commit with the next append, which under load is about to leave. If none does, they get a notice, which
-    /// is a heartbeat. If the groups of this node send too many heartbeats, they wait for the regular one.
-    fn note_untold_commit(&mut self, now: Timestamp) {
-        if !self.work.commit_untold || self.work.replicate.is_some() {
-            return;
-        }
-        let limit = self.host.as_ref().map(|host| &host.heartbeat_limit);
-        let due =
-            *self.work.commit_due.get_or_insert_with(|| match limit.is_none_or(|limit| limit.allows(now)) {
-                true => now + COMMIT_TOLD_WITHIN,
-                false => now + Duration::from_millis(self.config.heartbeat_interval_ms),
-            });
-        if due <= now {
-            limit.inspect(|limit| limit.count(now));
-            self.work.replicate.get_or_insert_default().to_all = true;
-        }
-    }
-
-    /// How long spare followers may wait for entries. On a node above its limit on heartbeats, this is as long as they wait for the
-    /// notice of a commit.
-    fn spare_lag(&self, now: Timestamp) -> Duration {
-        let interval = Duration::from_millis(self.config.heartbeat_interval_ms);
-        let is_busy = self.host.as_ref().is_some_and(|host| !host.heartbeat_limit.allows(now));
-        if is_busy { interval } else { interval.min(SPARE_LAG) }
-    }
-
     /// Passes the leader's state to the task of each follower, unless the engine lets a spare one wait.
-    fn tell_followers(&mut self, now: Timestamp, replicate: Replicate) {
-        let lag = if replicate.to_all || !Tuning::SpareFollowers.is_on() {
-            Duration::ZERO
-        } else {
-            self.spare_lag(now)
-        };
-        let to_all = self.engine.replicates_to_all(now, lag);
+    fn tell_followers(&mut self, now: Timestamp, Notice { reason, position, spare_lag }: Notice) {
+        if reason == Reason::Commit {
+            // On the wire, it is a heartbeat.
+            self.count_heartbeat(now);
+        }
+        let (to_all, heartbeat) =
+            (self.engine.replicates_to_all(now, spare_lag), reason == Reason::Heartbeat);
         for (_, replication) in
             self.work.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
         {
+            let update = self.leader_update(replication.handle.session());
             replication.handle.ask_promise(self.engine.heartbeat_promise());
-            replication.handle.update(self.leader_update(replication.handle.session(), replicate));
+            replication.handle.update(LeaderUpdate { position, heartbeat, ..update });
         }
     }
 
-    fn leader_update(&self, session: u64, replicate: Replicate) -> LeaderUpdate<C> {
+    /// Counts a heartbeat to this group's followers in the node's [limit](crate::host::heartbeat_limit).
+    pub(super) fn count_heartbeat(&self, now: Timestamp) {
+        if let Some(host) = &self.host {
+            host.heartbeat_limit.count(now);
+        }
+    }
+
+    /// The leader's state, without a position to confirm.
+    fn leader_update(&self, session: u64) -> LeaderUpdate<C> {
         LeaderUpdate {
             session,
             last: self.engine.last_log_id(),
             committed: self.engine.committed(),
-            position: replicate.position,
-            heartbeat: replicate.heartbeat,
+            position: 0,
+            heartbeat: false,
             state_hash: self.work.state_hashes.latest(),
             stop: false,
         }
@@ -285,7 +257,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (id, session) = (target.replica.node_id, target.session);
         let network = self.network(id, &target.node);
         let inbox = Arc::new(Slot::new());
-        inbox.put(LeaderUpdate { last: target.last, ..self.leader_update(session, Replicate::default()) });
+        inbox.put(LeaderUpdate { last: target.last, ..self.leader_update(session) });
         let outbox = Arc::new(Slot::new());
         let inbox_of_core = self.inbox.clone();
         let handle = spawn(ReplicationContext {

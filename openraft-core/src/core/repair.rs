@@ -388,7 +388,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if let Some(replication) = self.work.replications.get(&follower.node_id) {
             replication.handle.send_snapshot();
             // An update wakes the replication task.
-            self.work.replicate.get_or_insert_default();
+            self.work.notices.entries();
         }
     }
 }

@@ -51,8 +51,7 @@ impl<C: RaftTypeConfig> Work<C> {
             && self.follower_reads.is_empty()
             && self.repair.is_done()
             && !self.has_submissions()
-            && self.replicate.is_none()
-            && !self.commit_untold
+            && self.notices.is_empty()
             && self.metrics_due.is_none()
             && !self.campaign.is_under_way()
             && self.retries_until.is_none_or(|until| until <= self.turned_at)

@@ -12,6 +12,7 @@ use tokio::task::coop;
 use super::pending_calls::NOBODY;
 use super::respond::Responder;
 use super::{End, RaftCore};
+use crate::host::heartbeat_limit::Load;
 use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
 use crate::inbox::{Awaited, Closed, Queues};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
@@ -28,6 +29,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.gather_writes().await;
         // Read after the last message was taken, so that none of them arrived later than `now`.
         let now = self.env.now();
+        let load = self.load(now);
         if self.log.is_set_back() {
             self.engine.handle_set_back(now);
             self.execute(None)?;
@@ -43,25 +45,30 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.handle_writes(now)?;
         self.handle_reads(now)?;
         self.pace_campaign(now);
-        self.handle_deadline(now)?;
+        self.handle_deadline(now, load)?;
         self.expire(now);
-        self.finish_turn(now)?;
+        self.finish_turn(now, load)?;
         self.end_campaign();
         self.end_batch(now);
         self.work.turned_at = now;
         Ok(self.stop_if_drained(now)?)
     }
 
-    /// Lets the engine do what is due. Its regular heartbeats count in the node's [limit](crate::host::heartbeat_limit).
-    fn handle_deadline(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        let ordered = self.work.sends_heartbeat();
-        if let Some(host) = self.host.as_ref().filter(|_| self.engine.is_leader()) {
-            self.engine.rest_early(!host.heartbeat_limit.allows(now));
+    /// The load of this node. A core that shares it with no other groups is never busy.
+    pub(super) fn load(&self, now: Timestamp) -> Load {
+        self.host.as_ref().map_or(Load::Normal, |host| host.heartbeat_limit.load(now))
+    }
+
+    /// Lets the engine do what is due. Its regular heartbeats count in the node's load; those for reads do not.
+    fn handle_deadline(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
+        let had_heartbeat = self.work.notices.has_heartbeat();
+        if self.host.is_some() && self.engine.is_leader() {
+            self.engine.rest_early(load == Load::Busy);
         }
         self.engine.handle_deadline(now);
         self.execute(None)?;
-        if let Some(host) = self.host.as_ref().filter(|_| !ordered && self.work.sends_heartbeat()) {
-            host.heartbeat_limit.count(now);
+        if !had_heartbeat && self.work.notices.has_heartbeat() {
+            self.count_heartbeat(now);
         }
         Ok(())
     }
@@ -119,7 +126,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 || self.work.spans.any_is_open()
                 || !Tuning::NoWakeForFlush.is_on(),
             // Reports wait only between a commit and its notice: that is when the slower followers answer.
-            reports: self.work.commit_due.is_none()
+            reports: self.work.notices.deadline().is_none()
                 || self.engine.awaits_reports()
                 || !Tuning::NoWakeForReport.is_on(),
         }
@@ -156,7 +163,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.next_deadline(),
             work.earliest_deadline,
             work.stopping,
-            work.commit_due,
+            work.notices.deadline(),
             work.metrics_due,
             work.repair.deadline(),
             work.retries_until.filter(|until| *until > work.turned_at),
@@ -286,8 +293,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::ReadIndex { request, tx } => {
                 let token = self.token(Responder::ReadIndex(tx));
                 self.engine.handle_read_index(now, token, request);
-                // The follower serves its read only when it knows of the commit.
-                self.work.commit_due = self.work.commit_untold.then_some(now);
+                self.work.notices.follower_reads(now);
             }
             RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),

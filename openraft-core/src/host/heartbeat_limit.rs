@@ -1,12 +1,9 @@
-//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit, the groups leave out those that
-//! they do not need:
+//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit the node is busy, and its groups leave
+//! out the messages that they do not need:
 //!
-//! - Notices of commits. If writes are spread over many groups, each write is a batch of its own, and its notice costs nearly as
-//!   much as its append. Followers then learn of a commit with the next append or regular heartbeat. Only stale reads can see this.
-//! - Those of idle leaders, which [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
-//!   write to a group that slept.
-//!
-//! Their [spare followers](openraft_engine::Engine::replicates_to_all) then also wait for entries up to a heartbeat interval.
+//! - Their followers hear later of commits, and spare followers of entries: `core/notices.rs` says when.
+//! - Idle leaders [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each write to a group
+//!   that slept.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -15,6 +12,13 @@ use openraft_engine::Timestamp;
 
 /// After a pause, the heartbeats of this time may be sent at once.
 const BURST_NS: u64 = 64_000_000;
+
+/// Whether a node is above its limit. A core reads this once a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    Normal,
+    Busy,
+}
 
 pub(crate) struct HeartbeatLimit {
     /// The average time between two heartbeats of a node that is at its limit.
@@ -29,9 +33,9 @@ impl HeartbeatLimit {
         Self { interval_ns: 1_000_000_000 / u64::from(per_second.max(1)), last_ns: AtomicU64::new(0) }
     }
 
-    /// Whether the node is below its limit.
-    pub(crate) fn allows(&self, now: Timestamp) -> bool {
-        self.last_ns.load(Relaxed) < now.as_nanos() + BURST_NS || !Tuning::HeartbeatLimit.is_on()
+    pub(crate) fn load(&self, now: Timestamp) -> Load {
+        let is_above = self.last_ns.load(Relaxed) >= now.as_nanos() + BURST_NS;
+        if is_above && Tuning::HeartbeatLimit.is_on() { Load::Busy } else { Load::Normal }
     }
 
     /// Counts a heartbeat to all followers of one group. However many were sent, the node is below its limit soon after the last.
@@ -51,7 +55,7 @@ mod tests {
     fn allowed(per_second: u32) -> usize {
         let limit = HeartbeatLimit::new(per_second);
         let times = (0..100_000).map(|tick| Timestamp::from_nanos(tick * MS / 10));
-        times.filter(|now| limit.allows(*now)).inspect(|now| limit.count(*now)).count()
+        times.filter(|now| limit.load(*now) == Load::Normal).inspect(|now| limit.count(*now)).count()
     }
 
     #[test]
@@ -63,6 +67,6 @@ mod tests {
     fn a_node_is_below_its_limit_soon_after_any_number_of_heartbeats() {
         let limit = HeartbeatLimit::new(1_000);
         (0..100_000).for_each(|_| limit.count(Timestamp::ZERO));
-        assert_eq!([65, 66].map(|ms| limit.allows(Timestamp::from_nanos(ms * MS))), [false, true]);
+        assert_eq!([65, 66].map(|ms| limit.load(Timestamp::from_nanos(ms * MS))), [Load::Busy, Load::Normal]);
     }
 }
