@@ -131,13 +131,6 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         updated
     }
 
-    /// Drops the network to nodes that are no longer members, unless a replication task still uses it.
-    fn forget_networks(&mut self) {
-        let nodes = self.engine.membership().membership.nodes();
-        let replications = &self.work.replications;
-        self.work.networks.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
-    }
-
     /// Publishes why the core has ended.
     pub(super) fn publish_last_metrics(&self, fatal: &Fatal) {
         self.metrics.send_modify(|metrics| {

@@ -1,0 +1,209 @@
+//! What the core sends to other nodes: it has a network to each, and as the leader a task for each follower.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::{RaftNetwork, RaftTypeConfig};
+use openraft_engine::{ClusterVersion, ReplicationTarget, TimeoutNowRequest, Timestamp, VoteRequest};
+use openraft_replication::{
+    LeaderUpdate, ReplicationConfig, ReplicationContext, ReplicationHandle, ReplicationUpdate, Slot,
+    spawn_replication,
+};
+
+use super::RaftCore;
+use super::notices::{Notice, Reason};
+use crate::inbox::message::RaftMsg;
+
+/// The network to a node, and the description of the node for which it was made.
+pub(super) struct PeerNetwork<C: RaftTypeConfig> {
+    node: C::Node,
+    network: Arc<dyn RaftNetwork<C>>,
+    /// The newest cluster version that the node supports, as the network knew it when the metrics were published last.
+    pub(super) known_version: Option<ClusterVersion>,
+}
+
+pub(super) struct Replication<C: RaftTypeConfig> {
+    pub(super) handle: ReplicationHandle<C>,
+    pub(super) outbox: Arc<Slot<ReplicationUpdate<C::NodeId>>>,
+}
+
+impl<C: RaftTypeConfig> RaftCore<C> {
+    /// Passes the leader's state to the task of each follower, unless the engine lets a spare one wait.
+    pub(super) fn tell_followers(&mut self, now: Timestamp, Notice { reason, position, spare_lag }: Notice) {
+        if reason == Reason::Commit {
+            // On the wire, it is a heartbeat.
+            self.count_heartbeat(now);
+        }
+        let (to_all, heartbeat) =
+            (self.engine.replicates_to_all(now, spare_lag), reason == Reason::Heartbeat);
+        for (_, replication) in
+            self.work.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
+        {
+            let update = self.leader_update(replication.handle.session());
+            replication.handle.ask_promise(self.engine.heartbeat_promise());
+            replication.handle.update(LeaderUpdate { position, heartbeat, ..update });
+        }
+    }
+
+    /// Counts a heartbeat to this group's followers in the node's [limit](crate::host::heartbeat_limit).
+    pub(super) fn count_heartbeat(&self, now: Timestamp) {
+        if let Some(host) = &self.host {
+            host.heartbeat_limit.count(now);
+        }
+    }
+
+    /// The leader's state, without a position to confirm.
+    fn leader_update(&self, session: u64) -> LeaderUpdate<C> {
+        LeaderUpdate {
+            session,
+            last: self.engine.last_log_id(),
+            committed: self.engine.committed(),
+            position: 0,
+            heartbeat: false,
+            state_hash: self.work.state_hashes.latest(),
+            stop: false,
+        }
+    }
+
+    /// Tells the network when the version of the cluster has changed.
+    pub(super) fn use_version(&mut self) {
+        let version = self.engine.membership().membership.version();
+        if self.work.version != Some(version) {
+            self.work.version = Some(version);
+            self.factory.use_version(version);
+        }
+    }
+
+    /// The newest version that each peer has shown to know.
+    pub(super) fn known_versions(&self) -> BTreeMap<C::NodeId, ClusterVersion> {
+        self.work
+            .networks
+            .iter()
+            .filter_map(|(id, peer)| Some((*id, peer.network.known_version()?)))
+            .collect()
+    }
+
+    /// Drops the network to nodes that are no longer members, unless a replication task still uses it.
+    pub(super) fn forget_networks(&mut self) {
+        let nodes = self.engine.membership().membership.nodes();
+        let replications = &self.work.replications;
+        self.work.networks.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
+    }
+
+    pub(super) fn rebuild_replications(
+        &mut self,
+        start: Vec<ReplicationTarget<C::NodeId, C::Node>>,
+        stop: &[u64],
+    ) {
+        self.work.replications.retain(|_, replication| !stop.contains(&replication.handle.session()));
+        // The new tasks read the log on other threads. The store must know the last entry by then.
+        self.submit_append();
+        for target in start {
+            let replication = self.start_replication(&target, spawn_replication);
+            self.work.replications.insert(target.replica.node_id, replication);
+        }
+    }
+
+    /// Starts the task of a follower with `spawn`.
+    pub(super) fn start_replication(
+        &mut self,
+        target: &ReplicationTarget<C::NodeId, C::Node>,
+        spawn: impl FnOnce(ReplicationContext<C>) -> ReplicationHandle<C>,
+    ) -> Replication<C> {
+        let (id, session) = (target.replica.node_id, target.session);
+        let network = self.network(id, &target.node);
+        let inbox = Arc::new(Slot::new());
+        inbox.put(LeaderUpdate { last: target.last, ..self.leader_update(session) });
+        let outbox = Arc::new(Slot::new());
+        let inbox_of_core = self.inbox.clone();
+        let handle = spawn(ReplicationContext {
+            target: target.replica,
+            session,
+            last: target.last,
+            me: self.me,
+            admitted: self.engine.admitted(),
+            promise: self.engine.promise_asked(),
+            vote: self.engine.vote(),
+            env: self.env.clone(),
+            network,
+            log: self.reader.clone(),
+            tail: self.tail.clone(),
+            snapshots: Arc::new(self.state_machine.snapshots()),
+            config: self.replication_config(),
+            seed: self.config.seed ^ session,
+            inbox,
+            outbox: outbox.clone(),
+            wake: Arc::new(move || inbox_of_core.report(id, session)),
+        });
+        Replication { handle, outbox }
+    }
+
+    /// All windows together have at most half of the budget.
+    fn replication_config(&self) -> ReplicationConfig {
+        let followers = (self.engine.membership().membership.nodes().len() as u64).saturating_sub(1).max(1);
+        let share = self.config.memory_budget_bytes / 2 / followers;
+        let configured = self.config.replication;
+        ReplicationConfig {
+            max_inflight_bytes: configured.max_inflight_bytes.min(share).max(1),
+            max_append_bytes: configured.max_append_bytes.min(share).max(1),
+            ..configured
+        }
+    }
+
+    /// The network to a node. It is cached until the node's description changes.
+    pub(super) fn network(&mut self, id: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>> {
+        if let Some(peer) = self.work.networks.get(&id).filter(|peer| peer.node == *node) {
+            return peer.network.clone();
+        }
+        let network = self.factory.network(id, node);
+        let peer = PeerNetwork { node: node.clone(), network: network.clone(), known_version: None };
+        self.work.networks.insert(id, peer);
+        network
+    }
+
+    /// Tells the target of a transfer to campaign. Its answer is only logged: the engine waits for the target's vote
+    /// request, or for the deadline of the transfer.
+    pub(super) fn send_timeout_now(
+        &mut self,
+        to: C::NodeId,
+        node: &C::Node,
+        request: TimeoutNowRequest<C::NodeId>,
+    ) {
+        let network = self.network(to, node);
+        let within = Duration::from_millis(self.config.election_timeout_min_ms);
+        self.env.spawn("timeout-now", async move {
+            match network.timeout_now(request, within).await {
+                Ok(reply) if reply.accepted => {
+                    tracing::info!(target = %to, "the target of the transfer campaigns")
+                }
+                Ok(reply) => {
+                    tracing::warn!(target = %to, vote = %reply.vote, "the target of the transfer refuses")
+                }
+                Err(error) => {
+                    tracing::warn!(target = %to, %error, "no answer from the target of the transfer")
+                }
+            }
+        });
+    }
+
+    /// Sends a vote request on a task of its own, so that a slow voter does not delay the others.
+    pub(super) fn send_vote(&mut self, to: C::NodeId, node: &C::Node, request: VoteRequest<C::NodeId>) {
+        let network = self.network(to, node);
+        let inbox = self.inbox.clone();
+        let within = Duration::from_millis(self.config.election_timeout_min_ms);
+        self.env.spawn("vote", async move {
+            match network.vote(request, within).await {
+                // Only an answer from the node that was asked counts.
+                Ok(reply) if reply.from.node_id == to => {
+                    // Sending fails only if the core has ended.
+                    let _ = inbox.send(RaftMsg::VoteReplied { asked: request.vote, reply });
+                }
+                Ok(reply) => {
+                    tracing::warn!(target = %to, from = %reply.from, "another node answered a vote request")
+                }
+                Err(error) => tracing::debug!(target = %to, %error, "no answer to a vote request"),
+            }
+        });
+    }
+}

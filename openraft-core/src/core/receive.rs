@@ -1,0 +1,235 @@
+//! Hands each message and notification to the engine, or to the part of the core that waits for it.
+
+use openraft_adapters::RaftTypeConfig;
+use openraft_engine::{LogIdOptionExt, Timestamp};
+
+use super::RaftCore;
+use super::pending_calls::NOBODY;
+use super::respond::Responder;
+use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
+use crate::{Fatal, ReadPolicy, StateHashMismatch};
+
+impl<C: RaftTypeConfig> RaftCore<C> {
+    pub(super) fn handle_notifications(&mut self, now: Timestamp) -> Result<(), Fatal> {
+        while let Some(notification) = self.work.taken.notifications.pop_front() {
+            self.handle_notification(now, notification)?;
+        }
+        Ok(())
+    }
+
+    fn handle_notification(&mut self, now: Timestamp, notification: Notification<C>) -> Result<(), Fatal> {
+        match notification {
+            Notification::LogFlushed { io, result } => {
+                result?;
+                self.engine.handle_log_flushed(now, io);
+                self.work.spans.durable(self.engine.flushed().next_index());
+            }
+            Notification::Applied { log_id } => {
+                if self.engine.is_leader() {
+                    let before = self.engine.applied().next_index();
+                    self.work.batching.answered((log_id.index + 1).saturating_sub(before) as usize);
+                }
+                self.work.spans.applied(log_id.index + 1);
+                self.engine.handle_applied(now, log_id);
+                // The hooks must learn when the leader has applied its first entry, although the engine orders nothing
+                // then.
+                self.tell_hooks();
+            }
+            Notification::StateHashed { own } => {
+                let mismatch = self.work.state_hashes.note_own(own);
+                self.log_hash_mismatch(mismatch);
+            }
+            Notification::SnapshotBuilt { result: Ok(meta) } => {
+                tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
+                self.last_snapshot.note(None);
+                self.engine.handle_snapshot_built(now, meta.last_log_id);
+            }
+            Notification::SnapshotBuilt { result: Err(error) } => {
+                tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
+                self.last_snapshot.note(Some(&error));
+                self.engine.handle_snapshot_built(now, None);
+            }
+            Notification::SnapshotInstalled { result } => {
+                if let Err(error) = &result {
+                    tracing::warn!(id = %self.me.node_id, %error, "the snapshot of another node was not installed");
+                }
+                self.last_snapshot.note(result.as_ref().err());
+                self.work.repair.installs_snapshot(false);
+                self.engine.handle_snapshot_installed(result.is_ok());
+            }
+            Notification::EntriesDamaged { error } => self.note_damage(error),
+            Notification::ApplyStopped { next } => self.note_stopped(next),
+            Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
+            Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),
+            Notification::StateMachineFailed { fatal } => return Err(fatal),
+        }
+        self.execute(None)
+    }
+
+    pub(super) fn handle_message(&mut self, now: Timestamp, message: RaftMsg<C>) -> Result<(), Fatal> {
+        match message {
+            RaftMsg::AppendEntries { request, tx } => {
+                let token = self.token(Responder::Append(tx));
+                self.engine.handle_append(now, token, request.header, request.entries.runs());
+                let arrived = request.entries.weight();
+                let accepted = self.execute_with(Some(&request.entries))?;
+                // The accepted entries are in the tail now, which releases their bytes later.
+                self.budget.release(arrived - accepted);
+                return Ok(());
+            }
+            RaftMsg::AppendWithoutRoom { header, tx } => {
+                let token = self.token(Responder::Append(tx));
+                self.engine.handle_append_refused_busy(now, token, header);
+                self.execute(None)?;
+                self.make_room();
+            }
+            RaftMsg::Heartbeat { request, tx } => {
+                let token = self.token(Responder::Heartbeat(tx));
+                let (vote, leader, state_hash) = (request.vote, request.from.node_id, request.state_hash);
+                self.engine.handle_heartbeat(now, token, request);
+                // Compare only with the hash of the leader that this node follows.
+                if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
+                    let mismatch = self.work.state_hashes.note_leaders(leader, leaders);
+                    self.log_hash_mismatch(mismatch);
+                }
+            }
+            RaftMsg::TimeoutNow { request, tx } => {
+                let token = self.token(Responder::TimeoutNow(tx));
+                self.engine.handle_timeout_now(now, token, request);
+            }
+            RaftMsg::ChangeMembership { change, preconditions, check, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                match check {
+                    VoterCheck::Required => {
+                        self.engine.change_membership(now, token, &change, &preconditions)
+                    }
+                    VoterCheck::Skipped => {
+                        self.engine.force_membership_change(now, token, &change, &preconditions)
+                    }
+                }
+            }
+            RaftMsg::RaiseVersion { to, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                let known = self.known_versions();
+                self.engine.raise_version(now, token, to, &known);
+            }
+            RaftMsg::RaiseAgreedVersion { to, requires_token, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                let known = self.known_versions();
+                self.engine.raise_agreed_version(now, token, to, requires_token, &known);
+            }
+            RaftMsg::SetTokenRequired { required, preconditions, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                self.engine.set_token_required(now, token, required, &preconditions);
+            }
+            RaftMsg::TransferLeader { to, tx } => {
+                let token = self.token(Responder::Transfer(tx));
+                self.transfer_leader(now, token, to);
+            }
+            RaftMsg::ReadIndex { request, tx } => {
+                let token = self.token(Responder::ReadIndex(tx));
+                self.engine.handle_read_index(now, token, request);
+                self.work.notices.follower_reads(now);
+            }
+            RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
+            RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
+            RaftMsg::SnapshotFetched { meta } => self.handle_snapshot_fetched(now, meta),
+            RaftMsg::SnapshotWanted { by } => self.send_snapshot_to(by),
+            RaftMsg::SnapshotDamaged => {
+                self.engine.replace_snapshot();
+            }
+            RaftMsg::BuildSnapshot => {
+                self.engine.trigger_snapshot();
+            }
+            RaftMsg::Vote { request, tx } => {
+                let token = self.token(Responder::Vote(tx));
+                self.engine.handle_vote_request(now, token, request);
+            }
+            RaftMsg::InstallSnapshot { header, tx } => {
+                let token = self.token(Responder::Snapshot(tx));
+                self.engine.handle_install_snapshot(now, token, header);
+            }
+            RaftMsg::Initialize { nodes, tx } => {
+                let token = self.token(Responder::Initialize(tx));
+                self.engine.initialize(now, token, nodes);
+            }
+            RaftMsg::EnsureLinearizable { policy, deadline, tx } => {
+                let token = self.token(Responder::Read(tx, deadline));
+                self.note_deadline(deadline);
+                match policy {
+                    ReadPolicy::ReadIndex => self.work.reads.push(token),
+                    ReadPolicy::Lease => self.work.lease_reads.push(token),
+                    ReadPolicy::Follower => self.take_follower_read(token),
+                }
+            }
+            RaftMsg::Trigger { what, tx } => {
+                let done = match what {
+                    Triggered::Elect => self.engine.trigger_elect(now),
+                    Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
+                    Triggered::Snapshot => self.engine.trigger_snapshot(),
+                    Triggered::Purge => self.engine.trigger_purge(now),
+                    Triggered::ForgetLeader => self.engine.forget_leader(),
+                    Triggered::DoubtLeader => self.engine.doubt_leader(now),
+                };
+                // The caller may have gone.
+                let _ = tx.send(done);
+            }
+            RaftMsg::UpdateReplicationMatched { target, session } => self.handle_report(now, target, session),
+            RaftMsg::VoteReplied { asked, reply } => self.engine.handle_vote_reply(now, asked, reply),
+            RaftMsg::Shutdown { deadline } => {
+                tracing::info!(id = %self.me.node_id, "shutting down");
+                if self.work.stopping.is_none() {
+                    self.work.stopping = Some(deadline);
+                    // The end of the transfer, however it ends, lets the node stop.
+                    self.transfer_leader(now, NOBODY, None);
+                }
+            }
+        }
+        self.execute(None)
+    }
+
+    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only the leader's
+    /// next entries can commit or replace them, and there is no room for those. So the flushed entries no longer count in
+    /// the budget; if they are applied later, they are read from the log store. This is not needed while the disk or the
+    /// state machine has work, because its end frees memory.
+    fn make_room(&self) {
+        let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
+        if let Some(flushed) = self.engine.flushed().filter(|_| undecided) {
+            self.tail.settle(flushed.index + 1);
+        }
+    }
+
+    /// Hands the report of a replication task to the engine.
+    fn handle_report(&mut self, now: Timestamp, target: C::NodeId, session: u64) {
+        let Some(replication) = self.work.replications.get(&target) else { return };
+        if replication.handle.session() != session {
+            return;
+        }
+        let Some(update) = replication.outbox.take() else { return };
+        if self.engine.prefers(target) {
+            self.update_avoided();
+        }
+        self.engine.handle_replication_report(now, update.report);
+        if update.snapshot_moves {
+            self.engine.handle_snapshot_progress(now, target, session);
+        }
+        if update.ended {
+            self.engine.handle_replication_ended(target, session);
+        }
+        if update.unreadable {
+            tracing::warn!(id = %self.me.node_id, %target, "transferring leadership: this log lacks what a follower needs");
+            // If no voter can take over, this node remains the leader.
+            self.transfer_leader(now, NOBODY, None);
+        }
+    }
+
+    /// Logs that two state machines differ. The node continues: only the author of the application can tell which is right.
+    fn log_hash_mismatch(&self, mismatch: Option<StateHashMismatch<C>>) {
+        if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
+            tracing::error!(
+                id = %self.me.node_id, %leader, index, own, leaders,
+                "the state machines differ although they applied the same entries: `apply` is not deterministic"
+            );
+        }
+    }
+}
