@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return;
         }
         // The last campaign has failed. Those who wait are next.
-        let campaign = &mut self.work.campaign;
+        let campaign = &mut self.kept.campaign;
         campaign.ticket = None;
         campaign.ticket = host.tickets.take();
         if campaign.ticket.is_some() {
@@ -60,16 +60,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Whether this core's campaign was delayed, and it has heard of no leader since.
     pub(super) fn waits_to_campaign(&self) -> bool {
-        let (Campaign { waits, yielded, .. }, due) = (&self.work.campaign, self.engine.election_deadline());
+        let (Campaign { waits, yielded, .. }, due) = (&self.kept.campaign, self.engine.election_deadline());
         due.is_some() && (due == *waits || due == *yielded)
     }
 
     /// A ticket is free for this core, which has waited for it.
     pub(super) fn begin_campaign(&mut self, now: Timestamp, ticket: Ticket) {
-        let waited = self.work.campaign.waits.take();
+        let waited = self.kept.campaign.waits.take();
         // Otherwise, a leader has sent a message since, or this node has voted for another one.
         if waited.is_some() && self.engine.election_deadline() == waited {
-            self.work.campaign.ticket = Some(ticket);
+            self.kept.campaign.ticket = Some(ticket);
             self.engine.trigger_elect(now);
         }
     }
@@ -77,7 +77,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Gives the ticket back when the campaign is decided. If this node has won, it first commits an entry: this is the larger part
     /// of the work.
     pub(super) fn end_campaign(&mut self) {
-        if self.work.campaign.is_under_way() {
+        if self.kept.campaign.is_under_way() {
             let goes_on = match self.engine.role() {
                 ServerState::PreCandidate | ServerState::Candidate => true,
                 ServerState::Leader => {
@@ -87,7 +87,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 _ => false,
             };
             if !goes_on {
-                self.work.campaign.ticket = None;
+                self.kept.campaign.ticket = None;
             }
         }
     }

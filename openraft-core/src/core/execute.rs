@@ -26,20 +26,20 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn execute_with(&mut self, input: Option<&EntryRange<C>>) -> Result<u64, Fatal> {
         let mut accepted = 0;
         self.tell_hooks();
-        let mut commands = std::mem::take(&mut self.work.commands);
+        let mut commands = std::mem::take(&mut self.turn.commands);
         self.engine.take_commands_into(&mut commands);
         for command in commands.drain(..) {
             match command {
                 Command::SaveVote { io, vote, promise_cap } => {
                     self.submit_append();
-                    self.work.turn_over = true;
+                    self.turn.is_over = true;
                     self.log.save_vote(SavedVote { vote, promise_cap }, self.flushed(io));
                 }
                 Command::AppendInputEntries { io, first, last } => {
                     let input = input.expect("the engine appends only what it was just given");
                     let entries = input.slice(first..last.index + 1);
                     accepted += entries.weight();
-                    self.work.spans.begin(self.me.node_id, &entries);
+                    self.awake.spans.begin(self.me.node_id, &entries);
                     self.append(io, entries);
                 }
                 Command::AppendOwnEntry { io, log_id, payload } => {
@@ -56,7 +56,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 Command::TruncateLog { io, since } => {
                     self.submit_append();
-                    self.work.turn_over = true;
+                    self.turn.is_over = true;
                     self.tail.truncate(since);
                     self.log.truncate(since, self.flushed(io));
                 }
@@ -68,9 +68,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 Command::SaveCommitted { committed } => self.log.save_committed(committed),
                 Command::LeaderCommit { since, upto } | Command::FollowerCommit { since, upto } => {
-                    self.work.spans.committed(upto.index + 1);
-                    let since = self.work.apply.map_or(since, |(earlier, _)| earlier);
-                    self.work.apply = Some((since, upto));
+                    self.awake.spans.committed(upto.index + 1);
+                    let since = self.turn.apply.map_or(since, |(earlier, _)| earlier);
+                    self.turn.apply = Some((since, upto));
                 }
                 Command::BuildSnapshot => {
                     self.submit_apply()?;
@@ -78,21 +78,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 Command::InstallSnapshot { meta } => {
                     self.submit_apply()?;
-                    self.work.turn_over = true;
-                    self.work.repair.installs_snapshot(true);
+                    self.turn.is_over = true;
+                    self.awake.repair.installs_snapshot(true);
                     self.state_machine.order(StateMachineCommand::InstallSnapshot { meta });
                 }
                 Command::RebuildReplications { start, stop } => self.rebuild_replications(start, &stop),
-                Command::ReplicateInputEntries { .. } => self.work.notices.entries(),
-                Command::ReplicateCommitted { .. } => self.work.notices.committed(),
-                Command::SendHeartbeat { position } => self.work.notices.heartbeat(position),
+                Command::ReplicateInputEntries { .. } => self.awake.notices.entries(),
+                Command::ReplicateCommitted { .. } => self.awake.notices.committed(),
+                Command::SendHeartbeat { position } => self.awake.notices.heartbeat(position),
                 Command::SendVote { to, node, request } => self.send_vote(to, &node, request),
                 Command::SendTimeoutNow { to, node, request } => self.send_timeout_now(to, &node, request),
                 Command::Respond { token, reply } => self.respond(token, reply),
                 Command::AbandonWrites { since } => self.abandon_writes(since, self.env.now()),
             }
         }
-        self.work.commands = commands;
+        self.turn.commands = commands;
         Ok(accepted)
     }
 
@@ -100,8 +100,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn tell_hooks(&mut self) {
         let leader_view = LeaderView::of(&self.engine);
-        if leader_view != self.work.leader_view {
-            self.work.leader_view = leader_view;
+        if leader_view != self.awake.leader_view {
+            self.awake.leader_view = leader_view;
             self.hooks.tell(leader_view);
         }
     }
@@ -109,26 +109,26 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Adds entries to the tail, and to the batch that this turn submits to the log store.
     fn append(&mut self, io: u64, entries: EntryRange<C>) {
         self.tail.push(entries.clone());
-        match &mut self.work.append {
+        match &mut self.turn.append {
             Some((last_io, batch)) => {
                 *last_io = io;
                 batch.push(entries);
             }
-            None => self.work.append = Some((io, entries)),
+            None => self.turn.append = Some((io, entries)),
         }
     }
 
     /// Submits this turn's appends as one, under the number of the last. Returns whether there were any.
     pub(super) fn submit_append(&mut self) -> bool {
-        let Some((io, entries)) = self.work.append.take() else { return false };
+        let Some((io, entries)) = self.turn.append.take() else { return false };
         self.log.append(entries, self.flushed(io));
         true
     }
 
     /// Submits this turn's applies as one. Returns whether the state machine is done with them already.
     fn submit_apply(&mut self) -> Result<bool, Fatal> {
-        let Some((since, upto)) = self.work.apply.take() else { return Ok(false) };
-        if self.work.repair.stops_applying() {
+        let Some((since, upto)) = self.turn.apply.take() else { return Ok(false) };
+        if self.awake.repair.stops_applying() {
             // The core orders this again after the damaged entry is repaired.
             return Ok(false);
         }
@@ -142,22 +142,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn finish_turn(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
-        self.stay_awake_after_write(now);
-        while self.work.has_submissions() && self.submit_append() | self.submit_apply()? {
+        self.stay_awake(now);
+        while self.turn.has_submissions() && self.submit_append() | self.submit_apply()? {
             // A store or a state machine in memory has already finished. Its result is handled in this turn.
-            self.inbox.take(&mut self.work.taken);
+            self.inbox.take(&mut self.awake.taken);
             self.handle_notifications(now)?;
             self.repair(now)?;
         }
         self.tell_hooks();
         self.use_version();
         self.time_writes(now);
-        self.time_retries(now);
-        self.work.turn_over = false;
-        if let Some(notice) = self.work.notices.take(now, load) {
+        self.turn.is_over = false;
+        if let Some(notice) = self.awake.notices.take(now, load) {
             self.tell_followers(now, notice);
         }
-        self.work.undecided = self.tail.advance(LogProgress {
+        self.awake.backlog = self.tail.advance(LogProgress {
             flushed: self.engine.flushed().next_index(),
             committed: self.engine.committed().next_index(),
             applied: self.engine.applied().next_index(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{RaftNetwork, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, ReplicationTarget, TimeoutNowRequest, Timestamp, VoteRequest};
 use openraft_replication::{
@@ -15,14 +16,49 @@ use super::RaftCore;
 use super::notices::{Notice, Reason};
 use crate::inbox::message::RaftMsg;
 
-/// The network to a node, and the description of the node for which it was made.
-pub(super) struct PeerNetwork<C: RaftTypeConfig> {
-    node: C::Node,
-    network: Arc<dyn RaftNetwork<C>>,
-    /// The newest cluster version that the node supports, as the network knew it when the metrics were published last.
-    pub(super) known_version: Option<ClusterVersion>,
+/// The networks to the other nodes.
+pub(super) struct Networks<C: RaftTypeConfig> {
+    peers: LiteMap<C::NodeId, PeerNetwork<C>>,
+    /// The version of the cluster that their factory was last told.
+    version: Option<ClusterVersion>,
 }
 
+/// The network to a node, and the description of the node for which it was made.
+struct PeerNetwork<C: RaftTypeConfig> {
+    node: C::Node,
+    network: Arc<dyn RaftNetwork<C>>,
+    /// The newest cluster version that the node supports, as the network knew it when it was asked last.
+    known_version: Option<ClusterVersion>,
+}
+
+impl<C: RaftTypeConfig> Default for Networks<C> {
+    fn default() -> Self {
+        Self { peers: LiteMap::new(), version: None }
+    }
+}
+
+impl<C: RaftTypeConfig> Networks<C> {
+    /// Asks each network for the newest version that its node has shown to know.
+    pub(super) fn ask_versions(&mut self) {
+        for (_, peer) in self.peers.iter_mut() {
+            peer.known_version = peer.network.known_version();
+        }
+    }
+
+    /// What [`ask_versions`](Self::ask_versions) has found for the node `id`.
+    pub(super) fn known_version(&self, id: &C::NodeId) -> Option<ClusterVersion> {
+        self.peers.get(id)?.known_version
+    }
+
+    /// Gives back memory that is not in use.
+    pub(super) fn shrink(&mut self) {
+        let mut peers = std::mem::take(&mut self.peers).into_tuple_vec();
+        peers.shrink_to_fit();
+        self.peers = LiteMap::from_sorted_store_unchecked(peers);
+    }
+}
+
+/// The task of a follower, and where it leaves its reports.
 pub(super) struct Replication<C: RaftTypeConfig> {
     pub(super) handle: ReplicationHandle<C>,
     pub(super) outbox: Arc<Slot<ReplicationUpdate<C::NodeId>>>,
@@ -38,7 +74,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (to_all, heartbeat) =
             (self.engine.replicates_to_all(now, spare_lag), reason == Reason::Heartbeat);
         for (_, replication) in
-            self.work.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
+            self.awake.replications.iter().filter(|(id, _)| to_all || !self.engine.is_spare(id))
         {
             let update = self.leader_update(replication.handle.session());
             replication.handle.ask_promise(self.engine.heartbeat_promise());
@@ -61,7 +97,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             committed: self.engine.committed(),
             position: 0,
             heartbeat: false,
-            state_hash: self.work.state_hashes.latest(),
+            state_hash: self.kept.state_hashes.as_ref().and_then(|hashes| hashes.latest()),
             stop: false,
         }
     }
@@ -69,26 +105,25 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Tells the network when the version of the cluster has changed.
     pub(super) fn use_version(&mut self) {
         let version = self.engine.membership().membership.version();
-        if self.work.version != Some(version) {
-            self.work.version = Some(version);
+        if self.kept.networks.version != Some(version) {
+            self.kept.networks.version = Some(version);
             self.factory.use_version(version);
         }
     }
 
     /// The newest version that each peer has shown to know.
     pub(super) fn known_versions(&self) -> BTreeMap<C::NodeId, ClusterVersion> {
-        self.work
-            .networks
-            .iter()
-            .filter_map(|(id, peer)| Some((*id, peer.network.known_version()?)))
-            .collect()
+        let mut known = BTreeMap::new();
+        let peers = self.kept.networks.peers.iter();
+        known.extend(peers.filter_map(|(id, peer)| Some((*id, peer.network.known_version()?))));
+        known
     }
 
     /// Drops the network to nodes that are no longer members, unless a replication task still uses it.
     pub(super) fn forget_networks(&mut self) {
         let nodes = self.engine.membership().membership.nodes();
-        let replications = &self.work.replications;
-        self.work.networks.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
+        let replications = &self.awake.replications;
+        self.kept.networks.peers.retain(|id, _| nodes.contains_key(id) || replications.contains_key(id));
     }
 
     pub(super) fn rebuild_replications(
@@ -96,12 +131,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         start: Vec<ReplicationTarget<C::NodeId, C::Node>>,
         stop: &[u64],
     ) {
-        self.work.replications.retain(|_, replication| !stop.contains(&replication.handle.session()));
+        self.awake.replications.retain(|_, replication| !stop.contains(&replication.handle.session()));
         // The new tasks read the log on other threads. The store must know the last entry by then.
         self.submit_append();
         for target in start {
             let replication = self.start_replication(&target, spawn_replication);
-            self.work.replications.insert(target.replica.node_id, replication);
+            self.awake.replications.insert(target.replica.node_id, replication);
         }
     }
 
@@ -153,12 +188,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// The network to a node. It is cached until the node's description changes.
     pub(super) fn network(&mut self, id: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>> {
-        if let Some(peer) = self.work.networks.get(&id).filter(|peer| peer.node == *node) {
+        if let Some(peer) = self.kept.networks.peers.get(&id).filter(|peer| peer.node == *node) {
             return peer.network.clone();
         }
         let network = self.factory.network(id, node);
         let peer = PeerNetwork { node: node.clone(), network: network.clone(), known_version: None };
-        self.work.networks.insert(id, peer);
+        self.kept.networks.peers.insert(id, peer);
         network
     }
 

@@ -8,6 +8,7 @@ use openraft_adapters::{RaftTypeConfig, Tuning};
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
+use super::wake::Timer;
 use crate::observe::leadership::UrgentMetrics;
 use crate::observe::metrics::{Updated, set};
 use crate::{Fatal, RaftMetrics};
@@ -63,26 +64,25 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Publishes the metrics that have changed. A new leader or membership is published at once. The other metrics are
     /// published at intervals, because a busy core in memory would otherwise spend much of its time on them.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
-        let urgent = UrgentMetrics::of(&self.engine, self.work.leader_view);
+        let urgent = UrgentMetrics::of(&self.engine, self.awake.leader_view);
         let interval = Duration::from_millis(self.config.metrics_interval_ms);
-        let beat = self.work.published_at + interval;
-        if urgent == self.work.urgent && now < beat {
-            self.work.metrics_due = Some(beat);
+        let beat = self.kept.published_at + interval;
+        if urgent == self.awake.urgent && now < beat {
+            self.awake.timers.set(Timer::Metrics, Some(beat));
             return;
         }
-        let event = urgent != self.work.urgent;
+        let event = urgent != self.awake.urgent;
         if event {
             self.requires_token.store(urgent.requires_token, Ordering::Release);
         }
         // Intervals in which nothing was published are saved for the next turns.
         let saved = if Tuning::SavedIntervals.is_on() { SAVED_INTERVALS } else { 0 };
         let unused = now.since(beat).saturating_sub(interval.saturating_mul(saved));
-        self.work.published_at = (beat + unused).min(now);
-        (self.work.urgent, self.work.metrics_due) = (urgent, None);
+        self.kept.published_at = (beat + unused).min(now);
+        self.awake.urgent = urgent;
+        self.awake.timers.set(Timer::Metrics, None);
         // Ask the network before the metrics are locked, because an adapter may read them.
-        for (_, peer) in self.work.networks.iter_mut() {
-            peer.known_version = peer.network.known_version();
-        }
+        self.kept.networks.ask_versions();
         let (mut revised, mut membership_changed) = (event, false);
         self.metrics.send_if_modified(|metrics| {
             let RaftMetrics { state, current_leader, misfit, .. } = *metrics;
@@ -121,13 +121,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Updates all but the membership.
     fn update_metrics(&self, metrics: &mut RaftMetrics<C>) -> Updated {
-        let mut updated = metrics.update(&self.engine, |id| self.work.networks.get(id)?.known_version);
-        let (uncommitted_bytes, unapplied_bytes) = self.work.undecided;
+        let mut updated = metrics.update(&self.engine, |id| self.kept.networks.known_version(id));
+        let mismatch = self.kept.state_hashes.as_ref().and_then(|hashes| hashes.mismatch());
         updated.changed |= set(&mut metrics.held_bytes, self.budget.held())
-            | set(&mut metrics.uncommitted_bytes, uncommitted_bytes)
-            | set(&mut metrics.unapplied_bytes, unapplied_bytes)
-            | set(&mut metrics.repaired_entries, self.work.repair.repaired_entries())
-            | set(&mut metrics.state_hash_mismatch, self.work.state_hashes.mismatch());
+            | set(&mut metrics.uncommitted_bytes, self.awake.backlog.uncommitted)
+            | set(&mut metrics.unapplied_bytes, self.awake.backlog.unapplied)
+            | set(&mut metrics.repaired_entries, self.kept.repaired_entries)
+            | set(&mut metrics.state_hash_mismatch, mismatch);
         updated
     }
 

@@ -17,8 +17,6 @@ pub(super) struct FollowerReads<NID> {
     waiting: Vec<u64>,
     /// The question under way.
     asked: Option<Asked<NID>>,
-    /// The number of the last question.
-    number: u64,
 }
 
 #[derive(Debug)]
@@ -30,21 +28,11 @@ struct Asked<NID> {
 
 impl<NID> Default for FollowerReads<NID> {
     fn default() -> Self {
-        Self::after(0)
+        Self { waiting: Vec::new(), asked: None }
     }
 }
 
 impl<NID> FollowerReads<NID> {
-    /// No reads. `number` is that of the last question before.
-    pub(super) fn after(number: u64) -> Self {
-        Self { waiting: Vec::new(), asked: None, number }
-    }
-
-    /// The number of the last question.
-    pub(super) fn asked_before(&self) -> u64 {
-        self.number
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -58,13 +46,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Asks for one position for all reads of this turn, or the leader for its read index; those that the lease serves
     /// need neither.
     pub(super) fn handle_reads(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        let work = &self.work;
-        if work.reads.is_empty() && work.lease_reads.is_empty() && work.follower_reads.is_empty() {
+        if self.turn.reads.is_empty()
+            && self.turn.lease_reads.is_empty()
+            && self.awake.follower_reads.is_empty()
+        {
             return Ok(());
         }
-        let mut tokens = std::mem::take(&mut self.work.reads);
+        let mut tokens = std::mem::take(&mut self.turn.reads);
         tokens.extend(self.ask_leader());
-        let leased = std::mem::take(&mut self.work.lease_reads);
+        let leased = std::mem::take(&mut self.turn.lease_reads);
         if tokens.is_empty() && leased.is_empty() {
             return Ok(());
         }
@@ -79,17 +69,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// A read that any node may serve.
     pub(super) fn take_follower_read(&mut self, token: u64) {
-        if self.work.follower_reads.len() >= self.config.max_waiting_reads {
+        if self.awake.follower_reads.len() >= self.config.max_waiting_reads {
             return self.fail_read(token, ReadFailure::Refused(ReadRefused::Overloaded));
         }
-        self.work.follower_reads.waiting.push(token);
+        self.awake.follower_reads.waiting.push(token);
     }
 
     /// Sends the next question, if reads wait for it and none is under way. Returns the reads that need none, because
     /// this node leads.
     fn ask_leader(&mut self) -> Vec<u64> {
         let leader = self.engine.leader();
-        let reads = &mut self.work.follower_reads;
+        let reads = &mut self.awake.follower_reads;
         if let Some(asked) = reads.asked.take_if(|asked| Some(asked.leader) != leader) {
             // The node that was asked no longer leads. Ask the new leader instead of waiting for its answer.
             reads.waiting.extend(asked.tokens);
@@ -114,10 +104,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Asks the leader. The time limit is an election timeout: a leader that takes longer is probably being replaced.
     fn send_read_index(&mut self, leader: C::NodeId, node: &C::Node, tokens: Vec<u64>) {
-        let reads = &mut self.work.follower_reads;
-        reads.number += 1;
-        let number = reads.number;
-        reads.asked = Some(Asked { number, leader, tokens });
+        let number = self.kept.serial.draw();
+        self.awake.follower_reads.asked = Some(Asked { number, leader, tokens });
         let network = self.network(leader, node);
         let inbox = self.inbox.clone();
         let (request, within) = (ReadIndexRequest { from: self.me }, self.config.election_timeout_max());
@@ -134,7 +122,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         number: u64,
         answer: Result<ReadIndexReply<C::NodeId>, NetworkError>,
     ) {
-        let reads = &mut self.work.follower_reads;
+        let reads = &mut self.awake.follower_reads;
         // Ignore the answer to a question that was given up.
         let Some(Asked { leader, tokens, .. }) = reads.asked.take_if(|asked| asked.number == number) else {
             return;

@@ -6,12 +6,13 @@ use openraft_engine::{LogIdOptionExt, Timestamp};
 use super::RaftCore;
 use super::pending_calls::NOBODY;
 use super::respond::Responder;
+use super::wake::Timer;
 use crate::inbox::message::{Notification, RaftMsg, Triggered, VoterCheck};
 use crate::{Fatal, ReadPolicy, StateHashMismatch};
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn handle_notifications(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        while let Some(notification) = self.work.taken.notifications.pop_front() {
+        while let Some(notification) = self.awake.taken.notifications.pop_front() {
             self.handle_notification(now, notification)?;
         }
         Ok(())
@@ -22,21 +23,21 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Notification::LogFlushed { io, result } => {
                 result?;
                 self.engine.handle_log_flushed(now, io);
-                self.work.spans.durable(self.engine.flushed().next_index());
+                self.awake.spans.durable(self.engine.flushed().next_index());
             }
             Notification::Applied { log_id } => {
                 if self.engine.is_leader() {
                     let before = self.engine.applied().next_index();
-                    self.work.batching.answered((log_id.index + 1).saturating_sub(before) as usize);
+                    self.awake.batching.answered((log_id.index + 1).saturating_sub(before) as usize);
                 }
-                self.work.spans.applied(log_id.index + 1);
+                self.awake.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
                 // The hooks must learn when the leader has applied its first entry, although the engine orders nothing
                 // then.
                 self.tell_hooks();
             }
             Notification::StateHashed { own } => {
-                let mismatch = self.work.state_hashes.note_own(own);
+                let mismatch = self.kept.state_hashes.get_or_insert_default().note_own(own);
                 self.log_hash_mismatch(mismatch);
             }
             Notification::SnapshotBuilt { result: Ok(meta) } => {
@@ -54,7 +55,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     tracing::warn!(id = %self.me.node_id, %error, "the snapshot of another node was not installed");
                 }
                 self.last_snapshot.note(result.as_ref().err());
-                self.work.repair.installs_snapshot(false);
+                self.awake.repair.installs_snapshot(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
             }
             Notification::EntriesDamaged { error } => self.note_damage(error),
@@ -89,7 +90,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.engine.handle_heartbeat(now, token, request);
                 // Compare only with the hash of the leader that this node follows.
                 if let Some(leaders) = state_hash.filter(|_| self.engine.vote() == vote) {
-                    let mismatch = self.work.state_hashes.note_leaders(leader, leaders);
+                    let mismatch =
+                        self.kept.state_hashes.get_or_insert_default().note_leaders(leader, leaders);
                     self.log_hash_mismatch(mismatch);
                 }
             }
@@ -129,7 +131,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::ReadIndex { request, tx } => {
                 let token = self.token(Responder::ReadIndex(tx));
                 self.engine.handle_read_index(now, token, request);
-                self.work.notices.follower_reads(now);
+                self.awake.notices.follower_reads(now);
             }
             RaftMsg::ReadIndexAnswered { number, answer } => self.handle_read_index_answer(number, answer),
             RaftMsg::LogRead { number, answer } => self.handle_log_read(number, answer),
@@ -155,10 +157,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             RaftMsg::EnsureLinearizable { policy, deadline, tx } => {
                 let token = self.token(Responder::Read(tx, deadline));
-                self.note_deadline(deadline);
+                self.awake.timers.set_if_earlier(Timer::Calls, deadline);
                 match policy {
-                    ReadPolicy::ReadIndex => self.work.reads.push(token),
-                    ReadPolicy::Lease => self.work.lease_reads.push(token),
+                    ReadPolicy::ReadIndex => self.turn.reads.push(token),
+                    ReadPolicy::Lease => self.turn.lease_reads.push(token),
                     ReadPolicy::Follower => self.take_follower_read(token),
                 }
             }
@@ -178,8 +180,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::VoteReplied { asked, reply } => self.engine.handle_vote_reply(now, asked, reply),
             RaftMsg::Shutdown { deadline } => {
                 tracing::info!(id = %self.me.node_id, "shutting down");
-                if self.work.stopping.is_none() {
-                    self.work.stopping = Some(deadline);
+                if !self.is_stopping() {
+                    self.awake.timers.set(Timer::Stop, Some(deadline));
                     // The end of the transfer, however it ends, lets the node stop.
                     self.transfer_leader(now, NOBODY, None);
                 }
@@ -201,7 +203,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Hands the report of a replication task to the engine.
     fn handle_report(&mut self, now: Timestamp, target: C::NodeId, session: u64) {
-        let Some(replication) = self.work.replications.get(&target) else { return };
+        let Some(replication) = self.awake.replications.get(&target) else { return };
         if replication.handle.session() != session {
             return;
         }

@@ -38,8 +38,6 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     cause: Option<StorageError>,
     /// What is being waited for.
     step: Step<C>,
-    /// The number of the last question.
-    number: u64,
     /// The members that could not help since the last repair or pause.
     asked: BTreeMap<C::NodeId, NoEntry>,
     /// How often a member was asked for its snapshot.
@@ -48,14 +46,15 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     stopped_at: Option<u64>,
     /// A snapshot is being installed, so nothing may be applied.
     installing: bool,
-    /// How many entries were repaired since the start.
-    repaired: u64,
 }
 
 enum Step<C: RaftTypeConfig> {
     None,
     /// A member was asked for entries.
-    Asked(C::NodeId),
+    Asked {
+        from: C::NodeId,
+        number: u64,
+    },
     /// The entries of this member are being stored.
     Stores {
         from: C::NodeId,
@@ -94,12 +93,10 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
         Self {
             cause: None,
             step: Step::None,
-            number: 0,
             asked: BTreeMap::new(),
             fetches: 0,
             stopped_at: None,
             installing: false,
-            repaired: 0,
         }
     }
 }
@@ -107,17 +104,7 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
 impl<C: RaftTypeConfig> Repair<C> {
     /// Everything is repaired, or cannot be.
     fn end(&mut self) {
-        *self = Self {
-            number: self.number,
-            installing: self.installing,
-            repaired: self.repaired,
-            ..Self::default()
-        };
-    }
-
-    /// How many entries were repaired since the start.
-    pub(super) fn repaired_entries(&self) -> u64 {
-        self.repaired
+        *self = Self { installing: self.installing, ..Self::default() };
     }
 
     /// Whether the state machine waits for a repair.
@@ -136,9 +123,7 @@ impl<C: RaftTypeConfig> Repair<C> {
     pub(super) fn installs_snapshot(&mut self, installing: bool) {
         self.installing = installing;
     }
-}
 
-impl<C: RaftTypeConfig> Repair<C> {
     /// Whether no repair is under way or waits for another attempt.
     pub(super) fn is_done(&self) -> bool {
         self.cause.is_none()
@@ -146,32 +131,27 @@ impl<C: RaftTypeConfig> Repair<C> {
             && self.stopped_at.is_none()
             && !self.installing
     }
-
-    /// What a core remembers while it sleeps; `None` if no entry was damaged since the start.
-    pub(super) fn keep(self) -> Option<Box<Self>> {
-        ((self.number, self.repaired) != (0, 0)).then(|| Box::new(self))
-    }
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// A read has met a damaged entry.
     pub(super) fn note_damage(&mut self, cause: StorageError) {
-        if self.work.repair.cause.is_none() {
+        if self.awake.repair.cause.is_none() {
             tracing::error!(id = %self.me.node_id, error = %cause, "entries of the log are damaged: other members are asked for them");
-            self.work.repair.cause = Some(cause);
+            self.awake.repair.cause = Some(cause);
         }
     }
 
     /// The state machine has applied everything before the entry `next`, which cannot be read.
     pub(super) fn note_stopped(&mut self, next: u64) {
-        self.work.repair.stopped_at = Some(next);
-        self.work.apply = None;
+        self.awake.repair.stopped_at = Some(next);
+        self.turn.apply = None;
     }
 
     /// At the end of each turn: takes the next step of a repair.
     #[inline]
     pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        match &self.work.repair.cause {
+        match &self.awake.repair.cause {
             Some(cause) => self.continue_repair(now, cause.clone()),
             None => Ok(()),
         }
@@ -181,13 +161,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
         let damaged = self.report_damage(now)?;
         self.resume_applying();
-        match (&self.work.repair.step, damaged) {
-            (Step::Asked(_) | Step::Stores { .. } | Step::Fetches { .. }, _) => {}
+        match (&self.awake.repair.step, damaged) {
+            (Step::Asked { .. } | Step::Stores { .. } | Step::Fetches { .. }, _) => {}
             // A snapshot is being installed. What follows it has to be ordered again afterwards.
-            (_, None) if self.work.repair.stopped_at.is_some() => {}
+            (_, None) if self.awake.repair.stopped_at.is_some() => {}
             (_, None) => {
                 tracing::info!(id = %self.me.node_id, "no entry of the log is known to be damaged any more");
-                self.work.repair.end();
+                self.awake.repair.end();
             }
             (Step::Pauses(until), Some(_)) if now < *until => {}
             (_, Some(damaged)) => return self.ask_for(now, damaged, cause),
@@ -214,25 +194,25 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// If the entry for which the state machine waits is repaired, orders the remaining entries to be applied.
     fn resume_applying(&mut self) {
-        let repair = &mut self.work.repair;
+        let repair = &mut self.awake.repair;
         let Some(next) = repair.stopped_at else { return };
         if repair.installing || self.engine.damaged().is_some_and(|first| first <= next) {
             return;
         }
         repair.stopped_at = None;
         let next = next.max(self.engine.applied().next_index());
-        self.work.apply =
+        self.turn.apply =
             self.engine.apply_ordered().filter(|upto| upto.index >= next).map(|upto| (next, upto));
     }
 
     /// Asks the next member for the damaged entries.
     fn ask_for(&mut self, now: Timestamp, damaged: Range<u64>, cause: StorageError) -> Result<(), Fatal> {
-        if let Step::Pauses(_) = self.work.repair.step {
-            self.work.repair.asked.clear();
-            self.work.repair.step = Step::None;
+        if let Step::Pauses(_) = self.awake.repair.step {
+            self.awake.repair.asked.clear();
+            self.awake.repair.step = Step::None;
         }
         let leader = self.engine.leader();
-        let asked = &self.work.repair.asked;
+        let asked = &self.awake.repair.asked;
         let members = self.engine.membership().membership.nodes();
         let others = members.iter().filter(|(id, _)| **id != self.me.node_id && !asked.contains_key(id));
         // `false` comes before `true`.
@@ -246,10 +226,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             indexes: damaged,
             max_bytes: REPAIR_BYTES,
         };
-        let repair = &mut self.work.repair;
-        repair.number += 1;
-        repair.step = Step::Asked(donor.replica.node_id);
-        let (number, inbox) = (repair.number, self.inbox.clone());
+        let (number, inbox) = (self.kept.serial.draw(), self.inbox.clone());
+        self.awake.repair.step = Step::Asked { from: donor.replica.node_id, number };
         self.env.spawn("repair", async move {
             let answer = donor.entries(request).await;
             // Sending fails only if the core has ended.
@@ -272,7 +250,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// No member has given the entry `first`.
     fn no_member_has_sent(&mut self, now: Timestamp, first: u64, cause: StorageError) -> Result<(), Fatal> {
         let is_applied = first < self.engine.applied().next_index();
-        let repair = &mut self.work.repair;
+        let repair = &mut self.awake.repair;
         if !is_applied && repair.asked.values().all(|why| *why == NoEntry::Unsupported) {
             // No member can ever send the entry. Continue as with a store that cannot be repaired.
             if repair.stopped_at.is_some() {
@@ -299,7 +277,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one. Several such members take
     /// turns, because the snapshot of one may be damaged too.
     fn fetch_snapshot(&mut self, first: u64) {
-        let repair = &mut self.work.repair;
+        let repair = &mut self.awake.repair;
         let purged: Vec<_> =
             repair.asked.iter().filter(|(_, why)| **why == NoEntry::Purged).map(|(id, _)| *id).collect();
         let Some(turn) = repair.fetches.checked_rem(purged.len()) else { return };
@@ -318,12 +296,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::SnapshotFetched { meta: meta.ok() });
         });
-        self.work.repair.step = Step::Fetches { _task: Fetching(task) };
+        self.awake.repair.step = Step::Fetches { _task: Fetching(task) };
     }
 
     /// The snapshot of a member was received, or was not.
     pub(super) fn handle_snapshot_fetched(&mut self, now: Timestamp, meta: Option<SnapshotMetaOf<C>>) {
-        self.work.repair.step = Step::Pauses(now + PAUSE);
+        self.awake.repair.step = Step::Pauses(now + PAUSE);
         if let Some(meta) = meta {
             self.engine.handle_fetched_snapshot(now, NOBODY, meta);
         }
@@ -331,9 +309,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// A member has answered, or has not.
     pub(super) fn handle_log_read(&mut self, number: u64, answer: Result<LogPart<C>, NetworkError>) {
-        let repair = &mut self.work.repair;
-        let Step::Asked(from) = repair.step else { return };
-        if number != repair.number {
+        let Step::Asked { from, number: asked } = self.awake.repair.step else { return };
+        if number != asked {
             return;
         }
         let why = match answer {
@@ -343,7 +320,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     let inbox = self.inbox.clone();
                     let done = move |result| inbox.notify(Notification::EntriesRepaired { result });
                     let entries = own.first_index().unwrap_or(0)..own.end_index().unwrap_or(0);
-                    self.work.repair.step = Step::Stores { from, entries };
+                    self.awake.repair.step = Step::Stores { from, entries };
                     return self.log.repair(own, IoFlushed::new(done));
                 }
                 NoEntry::Missing
@@ -352,7 +329,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Err(NetworkError::Refused { .. }) => NoEntry::Unsupported,
             Ok(LogPart::Missing) | Err(_) => NoEntry::Missing,
         };
-        let repair = &mut self.work.repair;
+        let repair = &mut self.awake.repair;
         repair.asked.insert(from, why);
         repair.step = Step::None;
     }
@@ -372,23 +349,23 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// The store has the entries again, or has failed.
     pub(super) fn handle_repaired(&mut self, result: Result<(), StorageError>) -> Result<(), Fatal> {
         result?;
-        let step = std::mem::replace(&mut self.work.repair.step, Step::None);
+        let step = std::mem::replace(&mut self.awake.repair.step, Step::None);
         if let Step::Stores { from, entries } = step {
-            self.work.repair.repaired += entries.end - entries.start;
+            self.kept.repaired_entries += entries.end - entries.start;
             tracing::warn!(
                 id = %self.me.node_id, %from, ?entries, "damaged entries of the log were repaired: check this node's disk"
             );
         }
-        self.work.repair.asked.clear();
+        self.awake.repair.asked.clear();
         Ok(())
     }
 
     /// A follower cannot apply an entry that is purged here: it needs a snapshot.
     pub(super) fn send_snapshot_to(&mut self, follower: ReplicaOf<C>) {
-        if let Some(replication) = self.work.replications.get(&follower.node_id) {
+        if let Some(replication) = self.awake.replications.get(&follower.node_id) {
             replication.handle.send_snapshot();
             // An update wakes the replication task.
-            self.work.notices.entries();
+            self.awake.notices.entries();
         }
     }
 }

@@ -8,11 +8,12 @@ use openraft_engine::{
 use tokio::sync::oneshot;
 
 use super::RaftCore;
+use super::wake::Timer;
 use crate::inbox::message::{PeerCall, ReadFailure, ReadResult};
 use crate::{Fatal, ForwardToLeader, WriteError};
 
 /// A caller that waits for the engine's answer. If the caller has given up, the answer is dropped.
-pub(crate) enum Responder<C: RaftTypeConfig> {
+pub(super) enum Responder<C: RaftTypeConfig> {
     Append(PeerCall<AppendReply<C::NodeId>>),
     Heartbeat(PeerCall<HeartbeatReply<C::NodeId>>),
     TimeoutNow(PeerCall<TimeoutNowReply<C::NodeId>>),
@@ -36,13 +37,13 @@ fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// Stores a caller and returns its token.
     pub(super) fn token(&mut self, responder: Responder<C>) -> u64 {
-        self.work.responders.add(responder)
+        self.awake.responders.add(self.kept.serial.draw(), responder)
     }
 
     /// Sends the engine's answer to the caller of `token`.
     pub(super) fn respond(&mut self, token: u64, reply: Reply<C::NodeId>) {
         // A read whose deadline has passed was already answered and removed.
-        let Some(responder) = self.work.responders.take(token) else { return };
+        let Some(responder) = self.awake.responders.take(token) else { return };
         match (responder, reply) {
             (Responder::Append(call), Reply::Append(reply)) => call.answer(reply),
             (Responder::Heartbeat(call), Reply::Heartbeat(reply)) => call.answer(reply),
@@ -64,7 +65,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Answers a read with an error, unless it was already answered.
     pub(super) fn fail_read(&mut self, token: u64, failure: ReadFailure<C::NodeId>) {
-        if let Some(Responder::Read(tx, _)) = self.work.responders.take(token) {
+        if let Some(Responder::Read(tx, _)) = self.awake.responders.take(token) {
             answer(tx, Err(failure));
         }
     }
@@ -78,24 +79,18 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// long as an election may take.
     pub(super) fn abandon_writes(&mut self, since: u64, now: Timestamp) {
         let deadline = now + self.config.election_timeout_max();
-        if self.work.pending.limit_from(since, deadline) {
-            self.note_deadline(deadline);
+        if self.kept.pending.limit_from(since, deadline) {
+            self.awake.timers.set_if_earlier(Timer::Calls, deadline);
         }
-    }
-
-    /// Notes that a caller must get an answer by `deadline`.
-    pub(super) fn note_deadline(&mut self, deadline: Timestamp) {
-        self.work.earliest_deadline =
-            Some(self.work.earliest_deadline.map_or(deadline, |known| known.min(deadline)));
     }
 
     /// Answers writes and reads whose deadline has passed. It checks all that wait, but only when the earliest deadline
     /// has passed. This costs less than a timer for each call.
     pub(super) fn expire(&mut self, now: Timestamp) {
-        if self.work.earliest_deadline.is_none_or(|deadline| now < deadline) {
+        if !self.awake.timers.is_due(Timer::Calls, now) {
             return;
         }
-        let (late, write) = self.work.pending.take_late(now);
+        let (late, write) = self.kept.pending.take_late(now);
         let undecided = if self.engine.is_leader() { u64::MAX } else { self.engine.committed().next_index() };
         for write in late {
             let reason = match write.log_id.index < undecided {
@@ -105,7 +100,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             write.unknown(reason);
         }
         let late: Vec<u64> = self
-            .work
+            .awake
             .responders
             .iter()
             .filter(|(_, responder)| matches!(responder, Responder::Read(_, deadline) if *deadline <= now))
@@ -114,19 +109,19 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         for token in late {
             self.fail_read(token, ReadFailure::TimedOut);
         }
-        let reads = self.work.responders.iter().filter_map(|(_, responder)| match responder {
+        let reads = self.awake.responders.iter().filter_map(|(_, responder)| match responder {
             Responder::Read(_, deadline) => Some(*deadline),
             _ => None,
         });
-        self.work.earliest_deadline = write.into_iter().chain(reads).min();
+        self.awake.timers.set(Timer::Calls, write.into_iter().chain(reads).min());
     }
 
     /// Publishes why the core has ended, and answers the writes that still wait.
-    pub(crate) fn publish_end(&mut self, fatal: &Fatal) {
+    pub(super) fn publish_end(&mut self, fatal: &Fatal) {
         self.hooks.end();
         self.publish_last_metrics(fatal);
         // What was taken from the inbox is older than what is still in it.
-        let taken = std::mem::take(&mut self.work.taken);
+        let taken = std::mem::take(&mut self.awake.taken);
         let queued = self.inbox.close();
         for write in taken.writes.into_iter().chain(queued.writes) {
             let error = match fatal {
@@ -135,7 +130,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             };
             self.refuse_write(write, error);
         }
-        for write in self.work.pending.take_all() {
+        for write in self.kept.pending.take_all() {
             match fatal {
                 Fatal::Stopped => write.unknown("the node stopped after it had proposed the write"),
                 cause => write.answer(Err(WriteError::Fatal(cause.clone()))),

@@ -3,13 +3,14 @@
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::Timestamp;
 
+use super::wake::Timer;
 use super::{End, RaftCore};
 use crate::Fatal;
 use crate::host::heartbeat_limit::Load;
 
 impl<C: RaftTypeConfig> RaftCore<C> {
     /// One turn. Messages are handled before writes, because they may change who leads.
-    pub(super) async fn turn(&mut self) -> Result<(), End> {
+    pub(super) async fn run_turn(&mut self) -> Result<(), End> {
         self.take_work().await?;
         self.gather_writes().await;
         // Read after the last message was taken, so that none of them arrived later than `now`.
@@ -21,10 +22,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         self.handle_notifications(now)?;
         for _ in 0..self.config.turn_messages {
-            if self.work.turn_over {
+            if self.turn.is_over {
                 break;
             }
-            let Some(message) = self.work.taken.messages.pop_front() else { break };
+            let Some(message) = self.awake.taken.messages.pop_front() else { break };
             self.handle_message(now, message)?;
         }
         self.handle_writes(now)?;
@@ -35,7 +36,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.finish_turn(now, load)?;
         self.end_campaign();
         self.end_batch(now);
-        self.work.turned_at = now;
+        self.awake.waiter.turned_at = now;
+        debug_assert!(self.turn.is_empty(), "a turn submits or answers all that it has gathered");
         Ok(self.stop_if_drained(now)?)
     }
 
@@ -46,24 +48,31 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Lets the engine do what is due. Its regular heartbeats count in the node's load; those for reads do not.
     fn handle_deadline(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
-        let had_heartbeat = self.work.notices.has_heartbeat();
+        let had_heartbeat = self.awake.notices.has_heartbeat();
         if self.host.is_some() && self.engine.is_leader() {
             self.engine.rest_early(load == Load::Busy);
         }
         self.engine.handle_deadline(now);
         self.execute(None)?;
-        if !had_heartbeat && self.work.notices.has_heartbeat() {
+        if !had_heartbeat && self.awake.notices.has_heartbeat() {
             self.count_heartbeat(now);
         }
         Ok(())
     }
 
+    /// Whether the node is shutting down. It then takes no new writes.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.awake.timers.get(Timer::Stop).is_some()
+    }
+
     /// Ends a node that is shutting down, as soon as no write and no transfer is under way, or at its deadline.
     fn stop_if_drained(&mut self, now: Timestamp) -> Result<(), Fatal> {
-        let Some(deadline) = self.work.stopping else { return Ok(()) };
+        if !self.is_stopping() {
+            return Ok(());
+        }
         let handed_over = !self.engine.holds_proposals();
         let drained =
-            self.work.pending.is_empty() && self.engine.applied() == self.engine.committed() && handed_over;
-        if drained || now >= deadline { Err(Fatal::Stopped) } else { Ok(()) }
+            self.kept.pending.is_empty() && self.engine.applied() == self.engine.committed() && handed_over;
+        if drained || self.awake.timers.is_due(Timer::Stop, now) { Err(Fatal::Stopped) } else { Ok(()) }
     }
 }

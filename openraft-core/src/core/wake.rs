@@ -1,10 +1,19 @@
-//! When the core wakes.
+//! When the core wakes, and when it may sleep.
+//!
+//! A core begins a turn for one of three reasons:
+//!
+//! 1. The last turn has left work.
+//! 2. Something arrives in its inbox, except for what a leader does not [await](RaftCore::awaited).
+//! 3. The earliest [`Timer`] is due.
+//!
+//! Until then its task waits. If its group is at rest and nothing is under way, it [sleeps](RaftCore::may_sleep) instead, without
+//! a task. Anything that arrives ends a sleep, and so does the earliest timer.
 
 use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use openraft_adapters::{RaftTypeConfig, Tuning};
+use openraft_adapters::{Alarm, EntryPayload, RaftTypeConfig, Tuning};
 use openraft_engine::Timestamp;
 use tokio::task::coop;
 
@@ -16,43 +25,141 @@ use crate::inbox::{Awaited, Closed, Queues};
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 /// If its next deadline is at least this far away, a core at rest sleeps.
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
+/// The longest sleep, for a core without a deadline.
+const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+/// How long a core keeps its task after a write. On a busy node, groups rest after a fifth of a second. To fall asleep and wake up
+/// between their writes would cost more than the writes.
+const AWAKE_AFTER_WRITE: Duration = Duration::from_secs(1);
+
+/// A reason to begin a turn although nothing arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timer {
+    /// The engine has something to do, such as a heartbeat or an election.
+    Engine,
+    /// The time limit of a write or read ends. This may be too early, because it is not moved when a call is answered.
+    Calls,
+    /// Writes stop waiting for the batch before them.
+    Batch,
+    /// The followers get the notice of a commit.
+    CommitNotice,
+    /// The members are asked again for damaged entries.
+    Repair,
+    /// Metrics that have changed are published.
+    Metrics,
+    /// The core may sleep again, after a write or after it has tried to reach its followers.
+    StayAwake,
+    /// A node that shuts down stops, even if writes are under way.
+    Stop,
+}
+
+impl Timer {
+    const ALL: [Self; 8] = [
+        Self::Engine,
+        Self::Calls,
+        Self::Batch,
+        Self::CommitNotice,
+        Self::Repair,
+        Self::Metrics,
+        Self::StayAwake,
+        Self::Stop,
+    ];
+
+    /// Whether the core may sleep while this timer is set.
+    fn allows_sleep(self) -> bool {
+        match self {
+            // The engine is kept. No call waits in a core that falls asleep.
+            Self::Engine | Self::Calls => true,
+            Self::Batch
+            | Self::CommitNotice
+            | Self::Repair
+            | Self::Metrics
+            | Self::StayAwake
+            | Self::Stop => false,
+        }
+    }
+}
+
+/// The deadline of each [`Timer`] that is set.
+#[derive(Default)]
+pub(super) struct Timers([Option<Timestamp>; Timer::ALL.len()]);
+
+impl Timers {
+    #[inline]
+    pub(super) fn get(&self, timer: Timer) -> Option<Timestamp> {
+        self.0[timer as usize]
+    }
+
+    /// `None` stops the timer.
+    #[inline]
+    pub(super) fn set(&mut self, timer: Timer, deadline: Option<Timestamp>) {
+        self.0[timer as usize] = deadline;
+    }
+
+    /// Sets the timer, unless it is set to an earlier time.
+    #[inline]
+    pub(super) fn set_if_earlier(&mut self, timer: Timer, deadline: Timestamp) {
+        self.set(timer, Some(self.get(timer).map_or(deadline, |set| set.min(deadline))));
+    }
+
+    /// Sets the timer, unless it is set to a later time.
+    #[inline]
+    fn set_if_later(&mut self, timer: Timer, deadline: Timestamp) {
+        self.set(timer, self.get(timer).max(Some(deadline)));
+    }
+
+    #[inline]
+    pub(super) fn is_due(&self, timer: Timer, now: Timestamp) -> bool {
+        self.get(timer).is_some_and(|deadline| deadline <= now)
+    }
+
+    #[inline]
+    fn earliest(&self) -> Option<Timestamp> {
+        Timestamp::earliest(self.0)
+    }
+
+    pub(super) fn allow_sleep(&self) -> bool {
+        Timer::ALL.into_iter().all(|timer| timer.allows_sleep() || self.get(timer).is_none())
+    }
+}
+
+/// What the core needs to wait between turns.
+#[derive(Default)]
+pub(super) struct Waiter {
+    /// Wakes the task when the earliest timer is due.
+    alarm: Alarm,
+    /// The time of the last turn.
+    pub(super) turned_at: Timestamp,
+    /// Whether in the last turn this node led a group at rest, and a follower did not answer.
+    was_retrying: bool,
+}
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Whether earlier turns have left messages or writes to handle.
-    fn has_work(&self) -> bool {
-        self.has_writes_to_handle() || !self.work.taken.messages.is_empty()
-    }
-
     /// Waits until there is something to do, then takes all that is ready.
     pub(super) async fn take_work(&mut self) -> Result<(), End> {
-        if self.has_work() {
-            self.inbox.take(&mut self.work.taken);
+        if self.has_writes_to_handle() || !self.awake.taken.messages.is_empty() {
+            self.inbox.take(&mut self.awake.taken);
             return Ok(());
         }
-        self.wait_for_work().await
-    }
-
-    async fn wait_for_work(&mut self) -> Result<(), End> {
         let next = self.arm_alarm();
         if self.may_sleep() {
             let pause = next.map_or(Duration::MAX, |next| next.since(self.env.now()));
             if pause >= SHORTEST_SLEEP {
-                return self.take_or_sleep(pause);
+                return self.take_or_sleep(pause.min(LONGEST_SLEEP));
             }
         }
-        if next.is_none_or(|next| next.since(self.work.turned_at) >= LONG_PAUSE) {
+        if next.is_none_or(|next| next.since(self.awake.waiter.turned_at) >= LONG_PAUSE) {
             self.give_back_buffers();
         }
         let awaited = self.awaited();
-        let (inbox, work) = (&self.inbox, &mut self.work);
-        let mut turned_at = Some(work.turned_at);
+        let (inbox, awake) = (&self.inbox, &mut self.awake);
+        let mut turned_at = Some(awake.waiter.turned_at);
         poll_fn(|context| {
             // The time of the last turn is exact only at the first poll.
             let turned_at = turned_at.take();
             // A core that always finds work lets others run now and then.
             let busy = ready!(coop::poll_proceed(context));
-            match inbox.poll_take(context, awaited, &mut work.taken) {
-                Poll::Pending => ready!(work.alarm.poll(context, turned_at)),
+            match inbox.poll_take(context, awaited, &mut awake.taken) {
+                Poll::Pending => ready!(awake.waiter.alarm.poll(context, turned_at)),
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(Closed)) => return Poll::Ready(Err(Fatal::Stopped.into())),
             }
@@ -62,24 +169,74 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         .await
     }
 
+    /// Sets the alarm to the earliest timer, and returns its deadline. Four timers are copied here from the values that compute
+    /// them. The core sets the others when their reason arises.
+    fn arm_alarm(&mut self) -> Option<Timestamp> {
+        let (batch, awake) = (self.writes_wait_until(), &mut self.awake);
+        awake.timers.set(Timer::Engine, self.engine.next_deadline());
+        awake.timers.set(Timer::Batch, batch);
+        awake.timers.set(Timer::CommitNotice, awake.notices.deadline());
+        awake.timers.set(Timer::Repair, awake.repair.deadline());
+        let earliest = awake.timers.earliest()?;
+        awake.waiter.alarm.checked(awake.waiter.turned_at);
+        awake.waiter.alarm.arm(&self.env, earliest);
+        Some(earliest)
+    }
+
     /// Decides whether flushes and reports wake the core. With a log on disk, a leader so saves up to two of the four turns of a write.
     /// It handles them at the latest when its next heartbeat is due.
     fn awaited(&self) -> Awaited {
         Awaited {
             // If writes are traced, the core must note the time of the flush at once.
             flush: self.engine.awaits_flush()
-                || self.work.spans.any_is_open()
+                || self.awake.spans.any_is_open()
                 || !Tuning::NoWakeForFlush.is_on(),
             // Reports wait only between a commit and its notice: that is when the slower followers answer.
-            reports: self.work.notices.deadline().is_none()
+            reports: self.awake.notices.deadline().is_none()
                 || self.engine.awaits_reports()
                 || !Tuning::NoWakeForReport.is_on(),
         }
     }
 
+    /// Whether the core may sleep until its next deadline, unless something comes.
+    fn may_sleep(&self) -> bool {
+        self.host.is_some()
+            && (self.engine.is_at_rest() || self.waits_to_campaign())
+            && self.engine.damaged().is_none()
+            && self.awake.is_done()
+            && self.kept.pending.is_empty()
+            && !self.kept.campaign.is_under_way()
+    }
+
+    /// Sets [`Timer::StayAwake`]. Called before a turn submits its entries.
+    pub(super) fn stay_awake(&mut self, now: Timestamp) {
+        if self.host.is_none() {
+            return;
+        }
+        // A leader at rest tries each follower that does not answer, after the longest pause and for a whole timeout. Otherwise
+        // it would always sleep before a slow follower can answer.
+        let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
+        let retried = std::mem::replace(&mut self.awake.waiter.was_retrying, retries);
+        let (timers, pace) = (&mut self.awake.timers, &self.config.replication);
+        if timers.is_due(Timer::StayAwake, now) || (retried && !retries) {
+            timers.set(Timer::StayAwake, None);
+        }
+        if retries && !retried {
+            timers.set_if_later(Timer::StayAwake, now + pace.backoff_max + pace.rpc_timeout);
+        }
+        // Only proposals count as writes. After a start, every group appends an entry of its new leader, and thousands of them must
+        // not be awake at once.
+        if let Some((_, entries)) = &self.turn.append
+            && entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
+            && Tuning::AwakeAfterWrite.is_on()
+        {
+            timers.set_if_later(Timer::StayAwake, now + AWAKE_AFTER_WRITE);
+        }
+    }
+
     /// Takes the waiting messages. If there are none, the core sleeps without a task for `pause`.
     fn take_or_sleep(&mut self, pause: Duration) -> Result<(), End> {
-        if self.inbox.take_any(&mut self.work.taken).map_err(|Closed| Fatal::Stopped)? {
+        if self.inbox.take_any(&mut self.awake.taken).map_err(|Closed| Fatal::Stopped)? {
             return Ok(());
         }
         self.give_back_buffers();
@@ -89,33 +246,57 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Frees the empty buffers, because a node may have thousands of idle groups.
     fn give_back_buffers(&mut self) {
         self.inbox.shrink();
-        self.work.stopwatch.stop();
-        if self.work.taken.is_empty() {
-            self.work.taken = Queues::default();
+        self.awake.stopwatch.stop();
+        if self.awake.taken.is_empty() {
+            self.awake.taken = Queues::default();
         }
         if !self.engine.has_commands() {
-            self.work.commands = Vec::new();
+            self.turn.commands = Vec::new();
             drop(self.engine.take_commands());
         }
     }
+}
 
-    /// Sets the timer to the core's nearest deadline, and returns that deadline.
-    fn arm_alarm(&mut self) -> Option<Timestamp> {
-        let gathers_until = self.writes_wait_until();
-        let work = &mut self.work;
-        let nearest = Timestamp::earliest([
-            gathers_until,
-            self.engine.next_deadline(),
-            work.earliest_deadline,
-            work.stopping,
-            work.notices.deadline(),
-            work.metrics_due,
-            work.repair.deadline(),
-            work.retries_until.filter(|until| *until > work.turned_at),
-            Some(work.awake_until).filter(|until| *until > work.turned_at),
-        ])?;
-        work.alarm.checked(work.turned_at);
-        work.alarm.arm(&self.env, nearest);
-        Some(nearest)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(secs: u64) -> Timestamp {
+        Timestamp::ZERO + Duration::from_secs(secs)
+    }
+
+    #[test]
+    fn each_timer_has_a_deadline_of_its_own_and_the_earliest_counts() {
+        let mut timers = Timers::default();
+        Timer::ALL.into_iter().zip(1..).for_each(|(timer, secs)| timers.set(timer, Some(at(secs))));
+        for (timer, secs) in Timer::ALL.into_iter().zip(1..) {
+            assert_eq!(timers.earliest(), Some(at(secs)));
+            assert!(timers.is_due(timer, at(secs)) && !timers.is_due(timer, at(secs - 1)));
+            timers.set(timer, None);
+        }
+        assert_eq!(timers.earliest(), None);
+    }
+
+    #[test]
+    fn several_reasons_share_one_timer() {
+        let mut timers = Timers::default();
+        for secs in [2, 1, 3, 2] {
+            timers.set_if_earlier(Timer::Calls, at(secs));
+            timers.set_if_later(Timer::StayAwake, at(secs));
+        }
+        assert_eq!((timers.get(Timer::Calls), timers.get(Timer::StayAwake)), (Some(at(1)), Some(at(3))));
+    }
+
+    #[test]
+    fn a_core_sleeps_only_with_timers_that_it_can_set_again_or_does_not_need() {
+        let allows_sleep = |timer: &Timer| {
+            let mut timers = Timers::default();
+            timers.set(*timer, Some(at(1)));
+            timers.allow_sleep()
+        };
+        assert_eq!(
+            Timer::ALL.into_iter().filter(allows_sleep).collect::<Vec<_>>(),
+            [Timer::Engine, Timer::Calls]
+        );
     }
 }

@@ -65,6 +65,15 @@ pub(crate) struct LogProgress {
     pub(crate) replicated: Option<u64>,
 }
 
+/// The weight of the entries in memory that are not applied yet.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    /// Of those that are not committed.
+    pub(crate) uncommitted: u64,
+    /// Of those that are committed.
+    pub(crate) unapplied: u64,
+}
+
 /// An index, and the weight of the entries in memory from this index on (`behind`).
 #[derive(Clone, Copy)]
 struct Mark {
@@ -209,9 +218,8 @@ impl<C: RaftTypeConfig> Tail<C> {
     }
 
     /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
-    /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]). Returns two weights: of the entries here that are not committed, and of those
-    /// that are committed but not applied.
-    pub(crate) fn advance(&self, reached: LogProgress) -> (u64, u64) {
+    /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]).
+    pub(crate) fn advance(&self, reached: LogProgress) -> Backlog {
         let mut inner = self.inner.lock();
         let before = inner.weight;
         inner.move_mark(|inner| &mut inner.committed, reached.committed);
@@ -221,7 +229,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         let end = inner.settled.index.min(reached.replicated.unwrap_or(u64::MAX));
         inner.evict_before(end.saturating_sub(1), KEPT_BYTES, KEPT_PARTS);
         self.budget.tail_changed(before, inner.weight);
-        (inner.committed.behind, inner.applied.behind.saturating_sub(inner.committed.behind))
+        let uncommitted = inner.committed.behind;
+        Backlog { uncommitted, unapplied: inner.applied.behind.saturating_sub(uncommitted) }
     }
 
     /// Drops all entries that may be dropped.
@@ -427,8 +436,10 @@ mod tests {
         let (budget, tail, one) = tail(4);
         push(&budget, &tail, 0..2);
         push(&budget, &tail, 2..6);
-        let decided =
-            |committed, applied| tail.advance(LogProgress { committed, applied, ..LogProgress::default() });
+        let decided = |committed, applied| {
+            let backlog = tail.advance(LogProgress { committed, applied, ..LogProgress::default() });
+            (backlog.uncommitted, backlog.unapplied)
+        };
         assert_eq!(decided(0, 0), (6 * one, 0));
         decided(3, 1);
         assert_eq!(decided(0, 0), (3 * one, 2 * one));

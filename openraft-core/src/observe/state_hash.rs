@@ -39,11 +39,6 @@ impl<C: RaftTypeConfig> Default for StateHashes<C> {
 }
 
 impl<C: RaftTypeConfig> StateHashes<C> {
-    /// What a sleeping core remembers: nothing, if no state was hashed.
-    pub(crate) fn keep(self) -> Option<Box<Self>> {
-        (!self.own.is_empty() || !self.leaders.is_empty()).then(|| Box::new(self))
-    }
-
     /// This node's hash at the greatest index.
     pub(crate) fn latest(&self) -> Option<StateHash> {
         self.own.back().copied()

@@ -62,8 +62,8 @@ impl WriteCounters {
 }
 
 /// Batches of writes that are on their way.
+#[derive(Default)]
 pub(crate) struct Stopwatch {
-    counted: WriteCounters,
     proposed: VecDeque<Batch>,
     committed: VecDeque<Batch>,
 }
@@ -77,26 +77,17 @@ struct Batch {
 }
 
 impl Stopwatch {
-    pub(crate) fn new(counted: WriteCounters) -> Self {
-        Self { counted, proposed: VecDeque::new(), committed: VecDeque::new() }
-    }
-
-    /// The counters, without the batches on their way.
-    pub(crate) fn counted(self) -> WriteCounters {
-        self.counted
-    }
-
     /// The leader has proposed a batch that ends before the index `end`.
     pub(crate) fn start(&mut self, now: Timestamp, end: u64, writes: u64) {
         self.proposed.push_back(Batch { end, writes, since: now });
     }
 
     /// All entries before `committed` are committed, and those before `applied` are applied.
-    pub(crate) fn note(&mut self, now: Timestamp, committed: u64, applied: u64) {
+    pub(crate) fn note(&mut self, counted: &WriteCounters, now: Timestamp, committed: u64, applied: u64) {
         if self.proposed.is_empty() && self.committed.is_empty() {
             return;
         }
-        let counters = self.counted.0.get_or_init(Box::default);
+        let counters = counted.0.get_or_init(Box::default);
         while let Some(batch) = self.proposed.pop_front_if(|batch| batch.end <= committed) {
             counters[0].add(batch.writes, now.since(batch.since));
             self.committed.push_back(Batch { since: now, ..batch });
@@ -123,12 +114,12 @@ mod tests {
     #[test]
     fn each_write_counts_with_the_time_of_its_batch() {
         let counted = WriteCounters::default();
-        let mut stopwatch = Stopwatch::new(counted.clone());
+        let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.start(at(1), 7, 2);
-        stopwatch.note(at(2), 6, 5);
-        stopwatch.note(at(4), 7, 5);
-        stopwatch.note(at(9), 7, 7);
+        stopwatch.note(&counted, at(2), 6, 5);
+        stopwatch.note(&counted, at(4), 7, 5);
+        stopwatch.note(&counted, at(9), 7, 7);
         let WriteTimes { commit, apply } = counted.read();
         let some = |times: &TimeCounts| -> Vec<(u128, u64)> {
             let some = times.counts.iter().filter(|(_, count)| *count > 0);
@@ -141,10 +132,10 @@ mod tests {
     #[test]
     fn what_a_deposed_leader_proposed_is_not_counted() {
         let counted = WriteCounters::default();
-        let mut stopwatch = Stopwatch::new(counted.clone());
+        let mut stopwatch = Stopwatch::default();
         stopwatch.start(at(0), 5, 3);
         stopwatch.stop();
-        stopwatch.note(at(2), 6, 6);
+        stopwatch.note(&counted, at(2), 6, 6);
         assert!(counted.read().commit.counts.iter().all(|(_, count)| *count == 0));
     }
 }

@@ -18,7 +18,8 @@ use crate::apply::StateMachineLane;
 use crate::apply::applier::Applier;
 use crate::apply::chunks::Chunks;
 use crate::apply::pending_writes::PendingWrites;
-use crate::core::{RaftCore, Work, run_core};
+use crate::core::state::{Awake, Kept, Turn};
+use crate::core::{RaftCore, run_core};
 use crate::handle::HandleState;
 use crate::host::Sleepers;
 use crate::inbox::gate::Gate;
@@ -170,7 +171,6 @@ impl<C: RaftTypeConfig> Raft<C> {
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
-        let work = Work::new(&config, pending, write_times.clone());
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
             config: config.clone(),
@@ -192,7 +192,9 @@ impl<C: RaftTypeConfig> Raft<C> {
             host,
             fatal: fatal.clone(),
             last_snapshot: last_snapshot.clone(),
-            work,
+            turn: Turn::default(),
+            awake: Awake::new(&config),
+            kept: Kept::new(pending, write_times.clone()),
         });
         let shared = HandleState {
             me,

@@ -1,0 +1,46 @@
+//! `SessionTime`: a leader's count of the time by which client sessions expire.
+
+use std::time::Duration;
+
+use openraft_adapters::ClientSession;
+use openraft_engine::Timestamp;
+
+/// How often a leader tells the state machines how much time has passed, if clients write in sessions. This is how exactly
+/// they know when a session expires.
+const TOLD_EVERY: Duration = Duration::from_secs(60);
+
+/// Every leader counts only from its first write in a session on. So the state machines never count more time than has passed,
+/// whatever the clocks of the nodes say.
+#[derive(Default)]
+pub(super) struct SessionTime {
+    /// The term in which this node has counted last; 0, in which nobody leads, if it never has.
+    term: u64,
+    since: Timestamp,
+}
+
+impl SessionTime {
+    /// Called before each write in a session. Returns what tells the state machines how much time has passed, if that is due.
+    pub(super) fn take_due(&mut self, term: u64, now: Timestamp) -> Option<ClientSession> {
+        let passed = (term == self.term).then(|| now.since(self.since));
+        if passed.is_some_and(|passed| passed < TOLD_EVERY) {
+            return None;
+        }
+        *self = Self { term, since: now };
+        let passed_ms = u64::try_from(passed?.as_millis()).unwrap_or(u64::MAX);
+        Some(ClientSession { client_id: ClientSession::TIME, sequence: passed_ms })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_tells_only_the_time_since_its_own_first_write_and_at_most_once_a_minute() {
+        let mut time = SessionTime::default();
+        let told = [(1, 100), (1, 159), (1, 170), (1, 229), (3, 500), (3, 560)].map(|(term, secs)| {
+            time.take_due(term, Timestamp::ZERO + Duration::from_secs(secs)).map(|told| told.sequence)
+        });
+        assert_eq!(told, [None, None, Some(70_000), None, None, Some(60_000)]);
+    }
+}
