@@ -69,6 +69,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     pub(super) fn handle_message(&mut self, now: Timestamp, message: RaftMsg<C>) -> Result<(), Fatal> {
         match message {
+            // The inbox sorts writes into this queue by itself.
+            RaftMsg::ClientWriteRequest(write) => self.awake.taken.writes.push_back(write),
             RaftMsg::AppendEntries { request, tx } => {
                 let token = self.token(Responder::Append(tx));
                 self.engine.handle_append(now, token, request.header, request.entries.runs());

@@ -301,7 +301,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
         let deadline = self.shared.env.now() + within;
         let write = ClientWriteRequest { proposals, weight, deadline, caller };
-        self.shared.inbox.write(write).map_err(|_| WriteError::Fatal(self.fatal()))
+        self.send(RaftMsg::ClientWriteRequest(write)).map_err(WriteError::Fatal)
     }
 
     /// Makes sure that a read of the local state machine is linearizable. When it returns, this node has applied
@@ -455,6 +455,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
+    #[inline]
     pub(crate) fn send(&self, message: RaftMsg<C>) -> Result<(), Fatal> {
         self.shared.inbox.send(message).map_err(|_| self.fatal())
     }

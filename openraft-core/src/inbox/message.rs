@@ -70,6 +70,8 @@ impl<T> PeerCall<T> {
 
 /// A message to the core.
 pub(crate) enum RaftMsg<C: RaftTypeConfig> {
+    /// A caller writes. The inbox keeps writes in a queue of their own, from which the core takes them as one batch.
+    ClientWriteRequest(ClientWriteRequest<C>),
     /// A peer's append; the entries' weight is held in the budget.
     AppendEntries { request: AppendEntriesRequest<C>, tx: PeerCall<AppendReply<C::NodeId>> },
     /// A peer's append for whose entries there is no memory.
@@ -212,4 +214,17 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     MayCampaign { ticket: Ticket },
     /// The state machine cannot go on.
     StateMachineFailed { fatal: Fatal },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::T;
+
+    openraft_adapters::declare_raft_types!(Wide: D = [u64; 20]);
+
+    #[test]
+    fn a_proposal_of_160_bytes_in_place_makes_no_message_larger() {
+        assert_eq!(size_of::<RaftMsg<Wide>>(), size_of::<RaftMsg<T>>());
+    }
 }

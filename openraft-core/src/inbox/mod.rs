@@ -7,6 +7,8 @@
 //! The queues have no limits of their own, because each source has one: the memory budget for writes and for entries
 //! from peers, the gate for messages from peers, one message for each caller that waits, one report for each follower,
 //! and one notification for each I/O that the core has started.
+//!
+//! `message` says what can be sent, `write_caller` how a write is answered, and `gate` counts the messages from peers.
 
 pub(crate) mod gate;
 pub(crate) mod message;
@@ -29,7 +31,9 @@ use crate::inbox::message::{ClientWriteRequest, Notification, RaftMsg};
 /// What waits for the core: one queue for each kind, in the order of arrival.
 pub(crate) struct Queues<C: RaftTypeConfig> {
     pub(crate) notifications: VecDeque<Notification<C>>,
+    /// All but writes.
     pub(crate) messages: VecDeque<RaftMsg<C>>,
+    /// They take less room than a message, and may wait while later messages are handled.
     pub(crate) writes: VecDeque<ClientWriteRequest<C>>,
 }
 
@@ -201,16 +205,12 @@ impl<C: RaftTypeConfig> Inbox<C> {
     ///
     /// # Errors
     /// If the core has ended. The message is dropped, and with it the channel for its answer.
+    #[inline]
     pub(crate) fn send(&self, message: RaftMsg<C>) -> Result<(), Closed> {
-        self.put(|waiting| waiting.messages.push_back(message))
-    }
-
-    /// Sends a write to the core.
-    ///
-    /// # Errors
-    /// Like [`send`](Self::send).
-    pub(crate) fn write(&self, write: ClientWriteRequest<C>) -> Result<(), Closed> {
-        self.put(|waiting| waiting.writes.push_back(write))
+        match message {
+            RaftMsg::ClientWriteRequest(write) => self.put(|waiting| waiting.writes.push_back(write)),
+            message => self.put(|waiting| waiting.messages.push_back(message)),
+        }
     }
 
     /// Tells the core that the last handle was dropped.
