@@ -1,9 +1,9 @@
 //! Reads what the stores of a node contain at its start.
 
 use openraft_adapters::{
-    LogIdOf, LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
+    LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
 };
-use openraft_engine::{LogId, LogIdOptionExt, RaftEntry as _, RestartState};
+use openraft_engine::{LogIdOptionExt, LogIds, RaftEntry as _, RestartState};
 
 use crate::StartError;
 
@@ -28,12 +28,13 @@ pub(super) async fn recover<C: RaftTypeConfig>(
             last: found.last_log_id.index(),
         });
     }
+    let ids = log_ids(&found);
     if let Some(applied) = applied
-        && let Some(logged) = logged_at(&found, applied.index).filter(|logged| *logged != applied)
+        && let Some(logged) = ids.get(applied.index).filter(|logged| *logged != applied)
     {
         // After a crash between the installation of a snapshot and the purge, the log may still have the entries that the
         // snapshot has replaced. Those were never committed.
-        let committed = found.committed.filter(|hint| logged_at(&found, hint.index) == Some(*hint));
+        let committed = found.committed.filter(|hint| ids.holds(hint));
         if covered != Some(applied) || applied.index < committed.max(found.purged).next_index() {
             return Err(StartError::ForeignState { applied, logged });
         }
@@ -52,10 +53,9 @@ pub(super) async fn recover<C: RaftTypeConfig>(
     })
 }
 
-/// The log id at `index`, if the log has this entry or it is the last purged one.
-pub(super) fn logged_at<C: RaftTypeConfig>(log: &LogState<C>, index: u64) -> Option<LogIdOf<C>> {
-    let start = log.purged.iter().chain(&log.leader_starts).rfind(|start| start.index <= index)?;
-    (index < log.last_log_id.next_index()).then_some(LogId { leader_id: start.leader_id, index })
+/// The log id of each entry, as the engine will see them.
+pub(super) fn log_ids<C: RaftTypeConfig>(log: &LogState<C>) -> LogIds<C::NodeId> {
+    LogIds::new(log.purged, log.leader_starts.clone(), log.last_log_id)
 }
 
 /// How many bytes of entries [`membership_at`] reads at once.

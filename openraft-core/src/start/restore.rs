@@ -15,7 +15,7 @@ use openraft_engine::{LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
-use super::recover::logged_at;
+use super::recover::log_ids;
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
 
@@ -76,9 +76,10 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let described = state_machine.current_snapshot().await.ok().flatten();
         let described = described.map(|snapshot| snapshot.meta);
         // The last entry of the lost snapshot, if that was installed and the log was not purged yet.
-        let installed = described.as_ref().and_then(|meta| meta.last_log_id).filter(|last| {
-            last.index >= found.purged.next_index() && logged_at(&found, last.index) != Some(*last)
-        });
+        let installed = described
+            .as_ref()
+            .and_then(|meta| meta.last_log_id)
+            .filter(|last| last.index >= found.purged.next_index() && !log_ids(&found).holds(last));
         // If the log was dropped for it, the snapshot was this node's only copy of entries that it has acknowledged.
         let is_dropped = found.last_log_id == found.purged;
         let covers = installed.filter(|_| is_dropped).or(found.purged).next_index();
