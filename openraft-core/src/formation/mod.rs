@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{FutureExt, join_all};
-use openraft_adapters::engine::{ClusterId, InitialNodes, NodeId, Replica, StoreId};
+use openraft_adapters::engine::{Backoff, ClusterId, InitialNodes, NodeId, Replica, StoreId};
 use openraft_adapters::{
     Env, FormReply, FormRequest, FormationNetwork, FormationServer, Identity, IdentityStore, RaftTypeConfig,
     ReplicaOf, StorageError,
@@ -35,10 +35,8 @@ mod tests;
 
 pub use status::{FormationStatus, PeerFormation};
 
-/// The first pause before peers that have not agreed are asked again. The pause doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses before peers that have not agreed are asked again.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a peer may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
@@ -173,7 +171,7 @@ impl<C: RaftTypeConfig> Formation<C> {
     ) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let me = self.check_directory()?;
         let mut agreed = BTreeSet::from([me.node_id]);
-        let mut pause = PAUSE_MIN;
+        let mut pauses = PAUSES;
         loop {
             let open = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
             let asked =
@@ -194,8 +192,8 @@ impl<C: RaftTypeConfig> Formation<C> {
             tokio::select! {
                 biased;
                 // Each node is announced at most once, so this loop cannot run without pauses.
-                () = self.news.notified() => pause = PAUSE_MIN,
-                () = env.sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+                () = self.news.notified() => pauses.reset(),
+                () = env.sleep(pauses.next_pause()) => {}
             }
         }
     }

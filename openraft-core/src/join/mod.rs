@@ -20,16 +20,14 @@ use openraft_adapters::{
     Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer, RaftNetworkFactory,
     RaftTypeConfig, ReplicaOf, StorageError,
 };
-use openraft_engine::{ChangeRefused, ClusterId, NodeId, Replica};
+use openraft_engine::{Backoff, ChangeRefused, ClusterId, NodeId, Replica};
 use tokio::sync::watch;
 
 use crate::{ChangeMembershipError, Raft};
 use reach::{Objection, Prober};
 
-/// The first pause before the next member is asked. The pause doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses before the next member is asked.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
@@ -288,7 +286,7 @@ impl<C: RaftTypeConfig> Joining<C> {
         // The last answer of each member. The last place is for the leader that a member has named.
         let mut reasons: BTreeMap<usize, String> = BTreeMap::new();
         let mut leader: Option<C::Node> = None;
-        let mut pause = PAUSE_MIN;
+        let mut pauses = PAUSES;
         loop {
             let named = leader.is_some();
             let asked = leader.take().map(|node| (self.members.len(), node));
@@ -330,8 +328,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 }
                 news
             });
-            env.sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            env.sleep(pauses.next_pause()).await;
         }
     }
 

@@ -11,7 +11,7 @@ use openraft_adapters::{
     Env, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf,
     StorageError, StoredMembershipOf,
 };
-use openraft_engine::{LogIdOptionExt, Replica};
+use openraft_engine::{Backoff, LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
@@ -19,9 +19,8 @@ use super::recover::log_ids;
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
 
-/// The pause after no member has sent a snapshot. It doubles each time, up to the longest.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The pauses after no member has sent a snapshot.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// Whether a start has failed because the node lacks a state that other members have.
 pub(super) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool {
@@ -89,7 +88,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
         let others: Vec<_> = members.nodes().iter().filter(|(id, _)| **id != self.me.node_id).collect();
-        let (mut refusals, mut pause) = (BTreeMap::new(), PAUSE_MIN);
+        let (mut refusals, mut pauses) = (BTreeMap::new(), PAUSES);
         while refusals.len() < others.len() {
             for (id, member) in &others {
                 let donor = Donor {
@@ -125,8 +124,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     "this node cannot restore its state: its snapshot is damaged or missing, and no other member has sent one yet. They \
                      are asked again. If all members have lost theirs, restore a backup"
                 );
-                self.env.sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                self.env.sleep(pauses.next_pause()).await;
             }
         }
         // The remedy may be as small as the right token.
