@@ -68,7 +68,7 @@
 //! - `apply` gives committed entries to the state machine, and answers the writes that wait for them.
 //! - `host` is what the groups of one node share: [`Sleepers`].
 //! - `observe` is what a node shows of itself: [`RaftMetrics`], [`LeadershipChange`], [`WriteTimes`], traces of writes.
-//! - `start` checks what the stores contain, and starts the core.
+//! - `start` checks what the stores contain, and starts the core. Settings that are not in [`Config`] are [`StartOptions`].
 //! - [`formation`] makes one cluster out of empty directories, before there is a core. [`join`] adds a node to a
 //!   running cluster.
 //! - `config` has the settings, and `error` one enum for each operation.
@@ -106,6 +106,7 @@ pub use observe::state_hash::StateHashMismatch;
 pub use observe::write_times::{TimeCounts, WriteTimes};
 pub use openraft_adapters::Fatal;
 pub use openraft_replication::ReplicationConfig;
+pub use start::options::StartOptions;
 
 // The unit tests share their types, because generic code is compiled again for each.
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! | news | who | when | when, on a [busy](Load::Busy) node |
 //! |---|---|---|---|
 //! | new entries | the followers that the quorum needs | in this turn | the same |
-//! | new entries | spare followers | within the spare lag | within a heartbeat interval |
+//! | new entries | spare followers | within their [lag](crate::StartOptions::spare_follower_lag_ms) | within a heartbeat interval |
 //! | a heartbeat that the engine orders | all | in this turn | the same |
 //! | a commit | all | with the next entries or heartbeat, else after 1 ms | the same, else after a heartbeat interval |
 //! | a commit, when a follower asks for a read index | all | in this turn | the same |
@@ -24,8 +24,6 @@ use crate::host::heartbeat_limit::Load;
 
 /// How long after a commit the followers get a notice of it, unless an append tells them earlier.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
-/// How long followers that the quorum does not need may wait for entries.
-pub(crate) const SPARE_LAG: Duration = Duration::from_millis(10);
 
 /// Why the followers are told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -73,7 +73,8 @@ impl<C: RaftTypeConfig> SleepingCore<C> {
     fn resume(self) -> RaftCore<C> {
         let leader_view = LeaderView::of(&self.engine);
         let urgent = UrgentMetrics::of(&self.engine, leader_view);
-        let awake = Awake { leader_view, urgent, ..Awake::new(&self.config) };
+        let awake =
+            Awake { leader_view, urgent, ..Awake::new(&self.config, self.kept.spare_follower_lag_ms) };
         let mut core = self.with(Turn::default(), awake);
         for target in core.engine.replications() {
             let id = target.replica.node_id;

@@ -1,13 +1,15 @@
 //! What the core remembers beside its engine, sorted by how long it lasts: for a [`Turn`], while it is [`Awake`], or
 //! [`Kept`] until it ends.
 
+use std::time::Duration;
+
 use litemap::LiteMap;
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig};
 use openraft_engine::{Command, Timestamp};
 
 use super::batching::Batching;
 use super::campaign::Campaign;
-use super::notices::{Notices, SPARE_LAG};
+use super::notices::Notices;
 use super::peers::{Networks, Replication};
 use super::pending_calls::PendingCalls;
 use super::reads::FollowerReads;
@@ -90,7 +92,7 @@ pub(crate) struct Awake<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Awake<C> {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, spare_follower_lag_ms: u64) -> Self {
         Self {
             taken: Queues::default(),
             timers: Timers::default(),
@@ -98,7 +100,7 @@ impl<C: RaftTypeConfig> Awake<C> {
             responders: PendingCalls::default(),
             follower_reads: FollowerReads::default(),
             batching: Batching::new(config.turn_messages),
-            notices: Notices::new(config.heartbeat_interval(), SPARE_LAG),
+            notices: Notices::new(config.heartbeat_interval(), Duration::from_millis(spare_follower_lag_ms)),
             repair: Repair::default(),
             replications: LiteMap::new(),
             backlog: Backlog::default(),
@@ -153,10 +155,16 @@ pub(crate) struct Kept<C: RaftTypeConfig> {
     pub(super) state_hashes: Option<Box<StateHashes<C>>>,
     /// How many entries were repaired since the start.
     pub(super) repaired_entries: u64,
+    /// The setting, for the [`Notices`] after each sleep.
+    pub(super) spare_follower_lag_ms: u64,
 }
 
 impl<C: RaftTypeConfig> Kept<C> {
-    pub(crate) fn new(pending: PendingWrites<C>, write_counters: WriteCounters) -> Self {
+    pub(crate) fn new(
+        pending: PendingWrites<C>,
+        write_counters: WriteCounters,
+        spare_follower_lag_ms: u64,
+    ) -> Self {
         Self {
             serial: Serial::default(),
             pending,
@@ -167,6 +175,7 @@ impl<C: RaftTypeConfig> Kept<C> {
             write_counters,
             state_hashes: None,
             repaired_entries: 0,
+            spare_follower_lag_ms,
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Starts a node. `recover` reads and checks its stores, and `restore` gets the state from another member if the own snapshot is
+//! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state from another member if the own snapshot is
 //! damaged. Then the core and its handle are put together.
 
+pub(crate) mod options;
 mod recover;
 mod restore;
 #[cfg(test)]
@@ -31,8 +32,9 @@ use crate::observe::leadership::Hooks;
 use crate::observe::snapshot_failure::LastSnapshot;
 use crate::observe::write_times::WriteCounters;
 use crate::{InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
+use options::StartOptions;
 use recover::{membership_at, recover};
-use restore::{Ask, Restoring, lacks_its_state};
+use restore::{Restoring, lacks_its_state};
 
 impl<C: RaftTypeConfig> Raft<C> {
     /// Starts a node with what its log store and state machine contain. If they are empty, the node belongs to no
@@ -43,7 +45,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two do not
     /// fit together. Then nothing was written.
     pub async fn start(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, None, None, Ask::UntilOneSends(None)).await
+        Self::start_with(parts, StartOptions::default()).await
     }
 
     /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first sends to `waiting` why
@@ -55,7 +57,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         parts: RaftParts<C>,
         waiting: watch::Sender<String>,
     ) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, None, None, Ask::UntilOneSends(Some(waiting))).await
+        Self::start_with(parts, StartOptions::default().report_waiting(waiting)).await
     }
 
     /// Like [`start`](Raft::start), for one of several groups on this node, which share the memory of `budget`.
@@ -63,7 +65,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Errors
     /// Like [`start`](Raft::start).
     pub async fn start_sharing(parts: RaftParts<C>, budget: &SharedBudget) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), None, Ask::UntilOneSends(None)).await
+        Self::start_with(parts, StartOptions::default().budget(budget)).await
     }
 
     /// Like [`start_sharing`](Raft::start_sharing), and the group sleeps while it has nothing to do: it has no task then, and takes
@@ -76,7 +78,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         budget: &SharedBudget,
         sleepers: &Sleepers,
     ) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::UntilOneSends(None)).await
+        Self::start_with(parts, StartOptions::default().budget(budget).sleepers(sleepers)).await
     }
 
     /// Like [`start_group`](Raft::start_group), but if the replica has lost its snapshot, it asks each other member only once. Use
@@ -89,15 +91,16 @@ impl<C: RaftTypeConfig> Raft<C> {
         budget: &SharedBudget,
         sleepers: &Sleepers,
     ) -> Result<Raft<C>, StartError<C>> {
-        Self::start_in(parts, Some(budget.clone()), Some(sleepers.clone()), Ask::Once).await
+        let options = StartOptions::default().budget(budget).sleepers(sleepers).ask_for_snapshot_once();
+        Self::start_with(parts, options).await
     }
 
-    async fn start_in(
-        parts: RaftParts<C>,
-        shared: Option<SharedBudget>,
-        sleepers: Option<Sleepers>,
-        ask: Ask,
-    ) -> Result<Raft<C>, StartError<C>> {
+    /// Like [`start`](Raft::start), with `options`. The other ways to start are short for this one.
+    ///
+    /// # Errors
+    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] with [`StartOptions::ask_for_snapshot_once`].
+    pub async fn start_with(parts: RaftParts<C>, options: StartOptions) -> Result<Raft<C>, StartError<C>> {
+        let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let found = match recover(&*log, &mut *state_machine).await {
@@ -193,8 +196,8 @@ impl<C: RaftTypeConfig> Raft<C> {
             fatal: fatal.clone(),
             last_snapshot: last_snapshot.clone(),
             turn: Turn::default(),
-            awake: Awake::new(&config),
-            kept: Kept::new(pending, write_times.clone()),
+            awake: Awake::new(&config, spare_follower_lag_ms),
+            kept: Kept::new(pending, write_times.clone(), spare_follower_lag_ms),
         });
         let shared = HandleState {
             me,

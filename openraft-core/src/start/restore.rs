@@ -32,6 +32,7 @@ pub(super) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
 }
 
 /// How often the other members are asked for a snapshot.
+#[derive(Clone, Debug)]
 pub(super) enum Ask {
     Once,
     /// The channel gets the reason for the wait. If all members refuse, it then gets the error, followed by one of their reasons.
