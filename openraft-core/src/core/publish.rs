@@ -1,5 +1,6 @@
 //! Publishes the metrics, and logs changes of the role.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use super::RaftCore;
 use super::wake::Timer;
 use crate::observe::leadership::UrgentMetrics;
 use crate::observe::metrics::{Updated, set};
+use crate::observe::role_log;
 use crate::{Fatal, RaftMetrics};
 
 /// After a pause, this many further turns publish their metrics at once. They are enough for a single write or
@@ -26,37 +28,15 @@ struct Announced<C: RaftTypeConfig> {
 
 /// Logs a change of the role or the leader, and whether the node takes part in its cluster.
 fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
-    let (id, vote) = (now.id, now.vote);
     if now.misfit != before.misfit {
-        match now.misfit {
-            Some(why @ Misfit::Contradicted) => tracing::error!(
-                %id, ?why, "takes no part in its cluster: the leader contradicts entries that are committed here. Keep this \
-                 directory: it may have the only copy of acknowledged writes"
-            ),
-            Some(why) => tracing::error!(
-                %id, ?why, "takes no part in its cluster: replace this member (`raftctl member replace`). Its files are then \
-                 moved aside, and it joins with a new store"
-            ),
-            None => tracing::info!(%id, "takes part in its cluster again"),
-        }
-    }
-    if before.state == now.state && before.current_leader == now.current_leader {
-        return;
+        role_log::misfit_changed(&now.id, now.misfit);
     }
     if before.state == ServerState::Leader && now.state != ServerState::Leader {
-        match now.stepped_down {
-            Some(why) => tracing::warn!(%id, %vote, ?why, "gives up leadership"),
-            None => tracing::info!(%id, %vote, "no longer leads"),
-        }
+        role_log::leadership_ended(&now.id, &now.vote, now.stepped_down);
     }
-    match (now.state, now.current_leader) {
-        (ServerState::Leader, _) => tracing::info!(%id, %vote, "leads"),
-        (ServerState::Candidate, _) => tracing::info!(%id, %vote, "campaigns"),
-        (ServerState::PreCandidate, _) => {
-            tracing::info!(%id, %vote, "knows no leader, starts a pre-vote")
-        }
-        (_, Some(leader)) => tracing::info!(%id, %leader, %vote, "follows"),
-        (_, None) => tracing::info!(%id, %vote, "has no leader"),
+    if before.state != now.state || before.current_leader != now.current_leader {
+        let leader = now.current_leader.as_ref().map(|leader| leader as &dyn Display);
+        role_log::role_changed(&now.id, &now.vote, now.state, leader);
     }
 }
 

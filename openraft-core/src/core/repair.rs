@@ -13,10 +13,10 @@
 //! | is purged elsewhere, and a leader speaks to this node | the leader sends it |
 //! | is purged elsewhere, and no leader does | this node fetches it from the member that has purged the entry |
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{
     EntryRange, IoFlushed, LogPart, NetworkError, RaftTypeConfig, ReadLogRequest, ReplicaOf, SnapshotMetaOf,
     StorageError, TaskHandle,
@@ -39,7 +39,7 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     /// What is being waited for.
     step: Step<C>,
     /// The members that could not help since the last repair or pause.
-    asked: BTreeMap<C::NodeId, NoEntry>,
+    asked: LiteMap<C::NodeId, NoEntry>,
     /// How often a member was asked for its snapshot.
     fetches: usize,
     /// The state machine waits before this entry.
@@ -93,7 +93,7 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
         Self {
             cause: None,
             step: Step::None,
-            asked: BTreeMap::new(),
+            asked: LiteMap::new(),
             fetches: 0,
             stopped_at: None,
             installing: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use openraft_adapters::RaftTypeConfig;
-use openraft_adapters::engine::{InitialNodes, StoreId};
+use openraft_adapters::engine::InitialNodes;
 
 use super::Formation;
 use crate::{Fatal, InitializeError, Raft, RaftMetrics};
@@ -31,12 +31,10 @@ impl<C: RaftTypeConfig> Formation<C> {
 
     /// Calls [`set_formed`](Self::set_formed) with the members of the cluster to which `raft` belongs.
     pub fn set_formed_of(&self, raft: &Raft<C>) {
-        let metrics = raft.metrics();
-        let members: BTreeMap<C::NodeId, StoreId> = {
-            let metrics = metrics.borrow();
-            let nodes = metrics.membership.membership.nodes();
-            nodes.iter().map(|(id, member)| (*id, member.store_id)).collect()
-        };
+        let mut members = BTreeMap::new();
+        for (id, member) in raft.metrics().borrow().membership.membership.nodes() {
+            members.insert(*id, member.store_id);
+        }
         self.set_formed(members);
     }
 

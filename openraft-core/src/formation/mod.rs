@@ -12,7 +12,7 @@
 //! membership. A wiped node has a new store, which the others do not confirm, because they have recorded the old one.
 //! It waits until it is removed from the cluster and added again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,18 +114,16 @@ impl<C: RaftTypeConfig> Formation<C> {
     /// The part of the node with this `identity`, in a cluster of the nodes in `list`.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, list: BTreeMap<C::NodeId, C::Node>) -> Self {
         let Identity { replica: me, cluster_name, .. } = identity.identity();
-        let peers = list
-            .keys()
-            .filter(|id| **id != me.node_id)
-            .map(|id| (*id, PeerFormation::Waiting { reason: "it was not asked yet".to_owned() }))
-            .collect();
+        let mut peers = BTreeMap::new();
+        for id in list.keys().filter(|id| **id != me.node_id) {
+            peers.insert(*id, PeerFormation::Waiting { reason: "it was not asked yet".to_owned() });
+        }
+        let mut known = BTreeMap::new();
+        known.insert(me.node_id, me.store_id);
         Self {
             cluster_id: cluster_id(&cluster_name, &list),
             list,
-            state: Mutex::new(FormationProgress {
-                known: BTreeMap::from([(me.node_id, me.store_id)]),
-                formed: None,
-            }),
+            state: Mutex::new(FormationProgress { known, formed: None }),
             news: Notify::new(),
             status: watch::Sender::new(FormationStatus { formed: false, peers }),
             identity,
@@ -170,7 +168,7 @@ impl<C: RaftTypeConfig> Formation<C> {
         env: &Env,
     ) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         let me = self.check_directory()?;
-        let mut agreed = BTreeSet::from([me.node_id]);
+        let mut agreed = vec![me.node_id];
         let mut pauses = PAUSES;
         loop {
             let open = self.list.iter().filter(|(id, _)| !agreed.contains(*id));
@@ -183,7 +181,7 @@ impl<C: RaftTypeConfig> Formation<C> {
                 let verdict = answer?.and_then(|known| self.compare(&known));
                 self.publish(id, &verdict);
                 if verdict.is_ok() {
-                    agreed.insert(id);
+                    agreed.push(id);
                 }
             }
             if agreed.len() == self.list.len() {
@@ -287,9 +285,12 @@ impl<C: RaftTypeConfig> Formation<C> {
     async fn finish(&self) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
         self.identity.record_cluster(self.cluster_id).await?;
         let known = self.state.lock().known.clone();
-        let nodes: InitialNodes<C::NodeId, C::Node> =
-            self.list.iter().map(|(id, node)| (*id, (known[id], node.clone()))).collect();
-        self.set_formed(nodes.iter().map(|(id, (store_id, _))| (*id, *store_id)).collect());
+        let (mut nodes, mut members) = (InitialNodes::<C::NodeId, C::Node>::new(), BTreeMap::new());
+        for (id, node) in &self.list {
+            nodes.insert(*id, (known[id], node.clone()));
+            members.insert(*id, known[id]);
+        }
+        self.set_formed(members);
         tracing::info!(cluster_id = %self.cluster_id, nodes = nodes.len(), "the cluster is formed");
         Ok(nodes)
     }

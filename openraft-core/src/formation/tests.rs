@@ -1,5 +1,6 @@
 //! Forming a cluster on virtual time. Disks survive a restart, directories are wiped, and the network loses messages.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft_adapters::engine::BasicNode;

@@ -83,7 +83,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
         check: VoterCheck,
     ) -> ChangeResult<C> {
-        self.change(|tx| RaftMsg::ChangeMembership {
+        self.change(&|tx| RaftMsg::ChangeMembership {
             change: change.clone(),
             preconditions: preconditions.clone(),
             check,
@@ -107,7 +107,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         to: Option<ClusterVersion>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change(|tx| RaftMsg::RaiseVersion { to, tx }).await
+        self.change(&|tx| RaftMsg::RaiseVersion { to, tx }).await
     }
 
     /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the cluster formed, that
@@ -124,7 +124,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         to: ClusterVersion,
         requires_token: bool,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change(|tx| RaftMsg::RaiseAgreedVersion { to, requires_token, tx }).await
+        self.change(&|tx| RaftMsg::RaiseAgreedVersion { to, requires_token, tx }).await
     }
 
     /// Commits whether nodes demand the cluster's token from each other. The caller makes sure that all members have it, and the
@@ -141,7 +141,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         required: bool,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
-        self.change(|tx| RaftMsg::SetTokenRequired { required, preconditions: preconditions.clone(), tx })
+        self.change(&|tx| RaftMsg::SetTokenRequired { required, preconditions: preconditions.clone(), tx })
             .await
     }
 
@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept changes, and
     /// sends it again.
-    async fn change(&self, message: impl Fn(ChangeCaller<C>) -> RaftMsg<C>) -> ChangeResult<C> {
+    async fn change(&self, message: &(dyn Fn(ChangeCaller<C>) -> RaftMsg<C> + Sync)) -> ChangeResult<C> {
         loop {
             let (tx, rx) = oneshot::channel();
             self.send(message(tx))?;

@@ -10,7 +10,6 @@
 
 mod reach;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -283,8 +282,7 @@ impl<C: RaftTypeConfig> Joining<C> {
     /// The future may be dropped at any time. If the node was admitted already, a later call is admitted again.
     pub async fn join(&self, network: &dyn JoinNetwork<C>, env: &Env) -> Result<ClusterId, JoinError> {
         let mut members = self.members.iter().enumerate().cycle();
-        // The last answer of each member. The last place is for the leader that a member has named.
-        let mut reasons: BTreeMap<usize, String> = BTreeMap::new();
+        let mut reasons = Reasons::new(self.members.len());
         let mut leader: Option<C::Node> = None;
         let mut pauses = PAUSES;
         loop {
@@ -308,7 +306,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 Ok(Ok(JoinReply::AskLeader { node })) => {
                     leader = Some(node);
                     if !named {
-                        reasons.remove(&i);
+                        reasons.forget(i);
                         continue;
                     }
                     // Two members that name each other are not asked without a pause.
@@ -318,16 +316,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => format!("a member did not answer within {ANSWER_WITHIN:?}"),
             };
-            reasons.insert(i, reason);
-            let reason = reasons.values().map(String::as_str).collect::<Vec<_>>().join("; ");
-            self.waiting.send_if_modified(|before| {
-                let news = *before != reason;
-                if news {
-                    tracing::info!(reason, "joining a cluster: not admitted yet");
-                    *before = reason;
-                }
-                news
-            });
+            reasons.publish(i, reason, &self.waiting);
             env.sleep(pauses.next_pause()).await;
         }
     }
@@ -341,5 +330,32 @@ impl<C: RaftTypeConfig> Joining<C> {
             cluster_id,
             promote: self.promote,
         }
+    }
+}
+
+/// Why the last answer of each member has not admitted this node. One more slot is for the leader that a member has named.
+struct Reasons(Vec<Option<String>>);
+
+impl Reasons {
+    fn new(members: usize) -> Self {
+        Self(vec![None; members + 1])
+    }
+
+    fn forget(&mut self, member: usize) {
+        self.0[member] = None;
+    }
+
+    /// Notes the `reason` of one member, and sends those of all to `waiting` if they have changed.
+    fn publish(&mut self, member: usize, reason: String, waiting: &watch::Sender<String>) {
+        self.0[member] = Some(reason);
+        let reason = self.0.iter().flatten().map(String::as_str).collect::<Vec<_>>().join("; ");
+        waiting.send_if_modified(|before| {
+            let is_new = *before != reason;
+            if is_new {
+                tracing::info!(reason, "joining a cluster: not admitted yet");
+                *before = reason;
+            }
+            is_new
+        });
     }
 }

@@ -1,8 +1,9 @@
-//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, `write_spans`
+//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, the `role_log`, `write_spans`
 //! and `write_times`, a differing `state_hash`, and a `snapshot_failure`.
 
 pub(crate) mod leadership;
 pub(crate) mod metrics;
+pub(crate) mod role_log;
 pub(crate) mod snapshot_failure;
 pub(crate) mod state_hash;
 pub(crate) mod write_spans;

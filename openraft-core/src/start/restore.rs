@@ -4,9 +4,9 @@
 //! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a leader. Until the
 //! node has one, it takes no part in its cluster.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft_adapters::{
     Env, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf,
     StorageError, StoredMembershipOf,
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
         let others: Vec<_> = members.nodes().iter().filter(|(id, _)| **id != self.me.node_id).collect();
-        let (mut refusals, mut pauses) = (BTreeMap::new(), PAUSES);
+        let (mut refusals, mut pauses) = (LiteMap::<C::NodeId, String>::new(), PAUSES);
         while refusals.len() < others.len() {
             for (id, member) in &others {
                 let donor = Donor {
