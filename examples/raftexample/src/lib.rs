@@ -11,6 +11,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod flags;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod http;
