@@ -31,6 +31,7 @@ pub mod memory;
 mod runtime;
 mod sessions;
 pub mod suite;
+#[cfg(feature = "fuzzing")]
 mod testing;
 mod traits;
 mod tuning;
@@ -45,6 +46,7 @@ pub use runtime::{Alarm, Clock, Elapsed, Env, Spawn, TaskHandle, panic_text};
 pub use sessions::{
     ClientSessions, MAX_KEPT_REPLY_BYTES, MAX_SESSIONS, SESSION_LIFETIME, SessionError, SessionResult,
 };
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use testing::fuzzing;
 pub use traits::{

@@ -67,5 +67,6 @@ pub use identity::MemIdentity;
 pub use log_store::{MemDisk, MemLogStore};
 pub use router::{MemNetworkFactory, MemRouter};
 pub use snapshots::MemSnapshots;
+#[cfg(feature = "fuzzing")]
 pub(crate) use state_machine::restore_app;
 pub use state_machine::{MemApp, MemStateMachine, MemStateReader};
