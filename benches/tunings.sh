@@ -55,7 +55,7 @@ load_memory() {
 }
 
 load_kv() {
-    local n clients base=$((20000 + RANDOM % 10000)) cluster= endpoints=
+    local n clients base=$((20000 + RANDOM % 10000)) cluster='' endpoints=''
     for n in 1 2 3; do
         cluster+=${cluster:+,}$n=127.0.0.1:$((base + n))
         endpoints+=${endpoints:+,}127.0.0.1:$((base + n))
