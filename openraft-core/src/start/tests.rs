@@ -1,5 +1,6 @@
 //! Starts on stores that fit together, and on stores that do not.
 
+use maplit::btreemap;
 use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemStateMachine};
 use openraft_adapters::{
     Entry, EntryPayload, EntryRange, Env, RaftLogStorage, RaftStateMachine, StoredMembershipOf, flushed,
@@ -168,7 +169,7 @@ async fn a_node_whose_log_does_not_reach_yet_to_the_entry_that_admits_its_store_
 #[tokio::test(start_paused = true)]
 async fn who_waits_for_an_event_is_told_of_the_leader_and_of_the_nodes_end() {
     let raft = start_on(MemDisk::<T>::new().open(), StoreId(1)).await.unwrap();
-    let (env, nodes) = (Env::tokio(), [(1, (StoreId(1), Default::default()))].into());
+    let (env, nodes) = (Env::tokio(), btreemap! { 1 => (StoreId(1), Default::default()) });
     let led = raft.wait_for_event(|metrics| metrics.current_leader == Some(1));
     let (formed, led) = futures::join!(raft.initialize(nodes), env.timeout(MINUTE, led));
     assert!(formed.is_ok() && matches!(led, Ok(Ok(()))), "{formed:?} {led:?}");
