@@ -1,7 +1,10 @@
 //! Starts on stores that fit together, and on stores that do not.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use maplit::btreemap;
-use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemStateMachine};
+use openraft_adapters::memory::{Fate, MemApp, MemDisk, MemRouter, MemStateMachine, MessageKind, Transit};
 use openraft_adapters::{
     Entry, EntryPayload, EntryRange, Env, RaftLogStorage, RaftStateMachine, StoredMembershipOf, flushed,
 };
@@ -182,4 +185,46 @@ async fn who_waits_for_an_event_is_told_of_the_leader_and_of_the_nodes_end() {
 async fn a_node_on_the_log_of_another_store_that_was_a_member_does_not_start() {
     let start = start_with_the_log_of_an_earlier_store(Vote::new(1, 1)).await;
     assert!(matches!(start, Err(StartError::OtherStore { .. })));
+}
+
+/// How many appends the slower of two followers is sent for 100 writes in a row.
+async fn appends_to_the_slower_follower(options: StartOptions) -> u32 {
+    let (env, router) = (Env::tokio(), MemRouter::<T>::new());
+    let nodes: BTreeMap<u64, _> = (1..=3).map(|id| (id, (StoreId(id.into()), Default::default()))).collect();
+    let mut rafts = BTreeMap::new();
+    for (&node_id, &(store_id, _)) in &nodes {
+        let parts = RaftParts {
+            config: crate::Config::default(),
+            replica: Replica { node_id, store_id },
+            env: env.clone(),
+            network: Arc::new(router.factory(node_id, env.clone())),
+            log: MemDisk::new().open(),
+            state_machine: Box::new(MemStateMachine::<T, Nothing>::new()),
+        };
+        let raft = Raft::start_with(parts, options.clone()).await.unwrap();
+        router.register(node_id, Arc::new(raft.clone()));
+        raft.initialize(nodes.clone()).await.unwrap();
+        rafts.insert(node_id, raft);
+    }
+    let leader = rafts[&1].wait(Some(MINUTE)).leader().await.unwrap().current_leader.unwrap();
+    let (slower, appends) = (leader % 3 + 1, Arc::new(AtomicU32::new(0)));
+    let counted = appends.clone();
+    router.set_faults(move |message: &Transit<u64>| {
+        if message.kind != MessageKind::Append || message.reply {
+            return Fate::Deliver;
+        }
+        counted.fetch_add(u32::from(message.to == slower), Ordering::Relaxed);
+        Fate::Delay(Duration::from_millis(if message.to == slower { 2 } else { 1 }))
+    });
+    for _ in 0..100 {
+        rafts[&leader].client_write("x".into()).await.unwrap();
+    }
+    appends.load(Ordering::Relaxed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_lag_for_spare_followers_every_follower_gets_every_batch() {
+    let by_default = appends_to_the_slower_follower(StartOptions::default()).await;
+    let without = appends_to_the_slower_follower(StartOptions::default().spare_follower_lag_ms(0)).await;
+    assert!(by_default < 50 && without >= 100, "{by_default} and {without} appends");
 }
