@@ -169,7 +169,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             seed: self.config.seed ^ session,
             inbox,
             outbox: outbox.clone(),
-            wake: Arc::new(move || inbox_of_core.report(id, session)),
+            wake: Arc::new(move || {
+                // Sending fails only if the core has ended.
+                let _ = inbox_of_core.send(RaftMsg::UpdateReplicationMatched { target: id, session });
+            }),
         });
         Replication { handle, outbox }
     }

@@ -3,7 +3,7 @@
 //! A core begins a turn for one of three reasons:
 //!
 //! 1. The last turn has left work.
-//! 2. Something arrives in its inbox, except for what a leader does not [await](RaftCore::awaited).
+//! 2. Something arrives in its inbox, except for a flush that a leader does not [await](RaftCore::awaited).
 //! 3. The earliest [`Timer`] is due.
 //!
 //! Until then its task waits. If its group is at rest and nothing is under way, it [sleeps](RaftCore::may_sleep) instead, without
@@ -183,19 +183,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Some(earliest)
     }
 
-    /// Decides whether flushes and reports wake the core. With a log on disk, a leader so saves up to two of the four turns of a write.
-    /// It handles them at the latest when its next heartbeat is due.
+    /// Decides whether a flush wakes the core. With a log on disk, a leader so saves one of the four turns of a write. It handles
+    /// the flush at the latest when its next heartbeat is due.
     fn awaited(&self) -> Awaited {
-        Awaited {
-            // If writes are traced, the core must note the time of the flush at once.
-            flush: self.engine.awaits_flush()
-                || self.awake.spans.any_is_open()
-                || !Tuning::NoWakeForFlush.is_on(),
-            // Reports wait only between a commit and its notice: that is when the slower followers answer.
-            reports: self.awake.notices.deadline().is_none()
-                || self.engine.awaits_reports()
-                || !Tuning::NoWakeForReport.is_on(),
-        }
+        // If writes are traced, the core must note the time of the flush at once.
+        let flush = self.engine.awaits_flush() || self.awake.spans.any_is_open();
+        Awaited { flush: flush || !Tuning::NoWakeForFlush.is_on() }
     }
 
     /// Whether the core may sleep until its next deadline, unless something comes.

@@ -1,8 +1,8 @@
 //! `Inbox`: the queues in which everything for the core waits. The core empties them all at once.
 //!
 //! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core exchanges its
-//! own empty queues for the full ones. So a message costs one short lock and no allocation. A leader is not woken for a flush or a
-//! report with which it could do nothing ([`Awaited`]).
+//! own empty queues for the full ones. So a message costs one short lock and no allocation. A leader is not woken for a flush
+//! with which it could do nothing ([`Awaited`]).
 //!
 //! The queues have no limits of their own, because each source has one: the memory budget for writes and for entries
 //! from peers, the gate for messages from peers, one message for each caller that waits, one report for each follower,
@@ -102,13 +102,11 @@ impl Idle {
     }
 }
 
-/// Whether flushes and reports wake the core. Those that do not stay in the inbox until its next turn.
+/// What wakes the core only on request. Otherwise it stays in the inbox until the next turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Awaited {
     /// The log store has made entries durable.
     pub(crate) flush: bool,
-    /// A follower's task has a report.
-    pub(crate) reports: bool,
 }
 
 /// The core has ended, or must end because the node was abandoned.
@@ -193,14 +191,6 @@ impl<C: RaftTypeConfig> Inbox<C> {
         );
     }
 
-    /// Tells the core that the task of a follower has a report.
-    pub(crate) fn report(&self, target: C::NodeId, session: u64) {
-        let _ = self.put_and_wake_if(
-            |awaited| awaited.reports,
-            |waiting| waiting.messages.push_back(RaftMsg::UpdateReplicationMatched { target, session }),
-        );
-    }
-
     /// Sends a message to the core.
     ///
     /// # Errors
@@ -263,7 +253,7 @@ impl<C: RaftTypeConfig> Inbox<C> {
     }
 
     /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when something arrives,
-    /// except for flushes and reports that are not `awaited`. Only the core may call this.
+    /// except for flushes that are not `awaited`. Only the core may call this.
     ///
     /// # Errors
     /// If the node was abandoned and nothing waits.
@@ -332,7 +322,7 @@ mod tests {
     use super::*;
     use crate::T;
 
-    const ALL: Awaited = Awaited { flush: true, reports: true };
+    const ALL: Awaited = Awaited { flush: true };
 
     fn applied(index: u64) -> Notification<T> {
         Notification::Applied { log_id: LogId::new(1, 1, index) }
@@ -377,30 +367,27 @@ mod tests {
     }
 
     #[test]
-    fn flushes_and_reports_wake_the_core_only_if_it_awaits_them() {
+    fn a_flush_wakes_the_core_only_if_it_is_awaited_or_has_failed() {
         struct Woken(AtomicBool);
         impl Wake for Woken {
             fn wake(self: Arc<Self>) {
                 self.0.store(true, Ordering::Relaxed);
             }
         }
-        let wakes = |flush, reports, put: fn(&Inbox<T>)| {
+        let wakes = |flush, put: fn(&Inbox<T>)| {
             let (inbox, mut taken, woken) = (Inbox::new(), Queues::default(), Arc::new(Woken(false.into())));
-            let (waker, awaited) = (Waker::from(woken.clone()), Awaited { flush, reports });
+            let (waker, awaited) = (Waker::from(woken.clone()), Awaited { flush });
             assert!(inbox.poll_take(&Context::from_waker(&waker), awaited, &mut taken).is_pending());
             put(&inbox);
             assert!(inbox.take_any(&mut taken).unwrap(), "the next turn finds it");
             woken.0.load(Ordering::Relaxed)
         };
-        for (flush, reports) in [(false, false), (false, true), (true, false)] {
-            assert_eq!(wakes(flush, reports, |inbox| inbox.flushed(1, Ok(()))), flush);
-            assert_eq!(wakes(flush, reports, |inbox| inbox.report(2, 1)), reports);
-            assert!(
-                wakes(flush, reports, |inbox| inbox.flushed(1, Err(StorageError::message("a write", "no"))))
-            );
-            assert!(wakes(flush, reports, |inbox| {
-                inbox.report(2, 1);
-                inbox.notify(applied(1));
+        for flush in [false, true] {
+            assert_eq!(wakes(flush, |inbox| inbox.flushed(1, Ok(()))), flush);
+            assert!(wakes(flush, |inbox| inbox.flushed(1, Err(StorageError::message("a write", "no")))));
+            assert!(wakes(flush, |inbox| {
+                inbox.flushed(1, Ok(()));
+                inbox.send(RaftMsg::UpdateReplicationMatched { target: 2, session: 1 }).unwrap();
             }));
         }
     }
