@@ -105,6 +105,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         self.group.state.lock().last_membership()
     }
 
+    fn is_on_disk(&self) -> bool {
+        true
+    }
+
     fn is_set_back(&self) -> bool {
         self.handle.shared.mark() == Mark::SetBack
     }

@@ -95,6 +95,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
         }
     }
 
+    fn is_on_disk(&self) -> bool {
+        true
+    }
+
     fn is_set_back(&self) -> bool {
         self.handle.is_set_back()
     }

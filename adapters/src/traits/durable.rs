@@ -165,6 +165,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Durable<C> {
     fn save_committed(&self, committed: LogIdOf<C>) {
         self.submit(Request::Hint(committed));
     }
+
+    fn is_on_disk(&self) -> bool {
+        true
+    }
 }
 
 struct Reader<C: RaftTypeConfig> {

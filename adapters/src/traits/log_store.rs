@@ -181,6 +181,12 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         false
     }
 
+    /// Whether appends are synced to a disk. A leader then sends every batch to all followers at once, unless its start says
+    /// otherwise: beside the syncs, it gains little by leaving out those that its quorum does not need. Default `false`.
+    fn is_on_disk(&self) -> bool {
+        false
+    }
+
     /// The entries of the log that are known to be damaged: a read failed because what is stored is not what was written.
     /// In ascending order, without overlaps. The core gets them from other nodes, and passes them to
     /// [`repair`](Self::repair).

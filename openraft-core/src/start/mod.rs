@@ -32,7 +32,7 @@ use crate::observe::leadership::Hooks;
 use crate::observe::snapshot_failure::LastSnapshot;
 use crate::observe::write_times::WriteCounters;
 use crate::{InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
-use options::StartOptions;
+use options::{SPARE_FOLLOWER_LAG_MS, StartOptions};
 use recover::{membership_at, recover};
 use restore::{Restoring, lacks_its_state};
 
@@ -174,6 +174,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         let reads = Arc::downgrade(&reader);
         let snapshots = state_machine.snapshots().downgrade();
         let (write_times, last_snapshot) = (WriteCounters::default(), LastSnapshot::default());
+        let spare_follower_lag_ms =
+            spare_follower_lag_ms.unwrap_or(if log.is_on_disk() { 0 } else { SPARE_FOLLOWER_LAG_MS });
         // In a box, because the task's future would hold the whole value several times.
         let core = Box::new(RaftCore {
             config: config.clone(),

@@ -5,6 +5,9 @@ use tokio::sync::watch;
 use super::restore::Ask;
 use crate::{SharedBudget, Sleepers};
 
+/// The default lag of spare followers if the log is in memory.
+pub(super) const SPARE_FOLLOWER_LAG_MS: u64 = 10;
+
 /// How a node is [started](crate::Raft::start_with). Begin with the default, which is that of [`Raft::start`](crate::Raft::start),
 /// and change what must be different.
 #[derive(Clone, Debug)]
@@ -14,24 +17,16 @@ pub struct StartOptions {
     pub(super) budget: Option<SharedBudget>,
     pub(super) sleepers: Option<Sleepers>,
     pub(super) ask: Ask,
-    pub(super) spare_follower_lag_ms: u64,
+    pub(super) spare_follower_lag_ms: Option<u64>,
 }
 
 impl Default for StartOptions {
     fn default() -> Self {
-        Self {
-            budget: None,
-            sleepers: None,
-            ask: Ask::UntilOneSends(None),
-            spare_follower_lag_ms: Self::SPARE_FOLLOWER_LAG_MS,
-        }
+        Self { budget: None, sleepers: None, ask: Ask::UntilOneSends(None), spare_follower_lag_ms: None }
     }
 }
 
 impl StartOptions {
-    /// The default of [`spare_follower_lag_ms`](Self::spare_follower_lag_ms).
-    pub const SPARE_FOLLOWER_LAG_MS: u64 = 10;
-
     /// The node is one of several groups, which share the memory of `budget`.
     pub fn budget(self, budget: &SharedBudget) -> Self {
         Self { budget: Some(budget.clone()), ..self }
@@ -55,13 +50,14 @@ impl StartOptions {
         Self { ask: Ask::Once, ..self }
     }
 
-    /// How long a busy leader may keep entries from the followers that its quorum does not need, in milliseconds. Default 10. They
+    /// How long a busy leader may keep entries from the followers that its quorum does not need, in milliseconds. They
     /// then get several batches in one append, which saves messages and syncs. But until then, acknowledged writes are on a bare
     /// majority. With 0, every follower gets every batch at once.
     ///
+    /// Default 0 if the log [is on a disk](openraft_adapters::RaftLogStorage::is_on_disk), else 10.
     /// The lag is never more than `heartbeat_interval_ms`. On a node above its [limit on heartbeats](Sleepers::with_limits), any lag
     /// but 0 becomes that long.
     pub fn spare_follower_lag_ms(self, lag_ms: u64) -> Self {
-        Self { spare_follower_lag_ms: lag_ms, ..self }
+        Self { spare_follower_lag_ms: Some(lag_ms), ..self }
     }
 }
