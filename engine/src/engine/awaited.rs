@@ -21,6 +21,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether a caller or a change may wait for [`handle_replication_report`](Self::handle_replication_report). None does while this node
     /// leads, its last entry is a committed proposal, and no read, change of members or transfer is under way. Reports still tell it of higher
     /// votes, and of what it may purge. So a driver must not delay them for longer than a heartbeat interval.
+    #[deprecated(note = "delaying reports gains too little: pass each one to the engine when it arrives")]
     pub fn awaits_reports(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return true };
         let (last, stored) = (self.state.log.last(), self.membership());

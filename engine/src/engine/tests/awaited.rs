@@ -1,5 +1,7 @@
 //! Tests of what a leader waits for. With debug assertions, every flush in all tests also checks `awaits_flush`.
 
+#![expect(deprecated, reason = "drivers may still call `awaits_reports`")]
+
 use super::bench::Bench;
 
 /// Node 1, which leads and has applied its whole log. The last entry is a proposal.

@@ -384,6 +384,7 @@ fn a_learner_that_is_to_be_promoted_becomes_a_voter_by_itself_and_under_any_lead
 }
 
 #[test]
+#[expect(deprecated, reason = "drivers may still call `awaits_reports`")]
 fn a_leader_awaits_reports_after_a_change_and_while_a_learner_is_to_be_promoted() {
     for promote in [false, true] {
         let mut node = leader();
