@@ -61,19 +61,20 @@ pub(super) enum SnapshotStep {
 impl RecoveryPlan {
     /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
     pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
+        let has_lost =
+            |group: &GroupExamination| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack));
+        let is_incomplete = own.groups.iter().any(has_lost);
         let group_plan = |group: &GroupExamination| {
             let same = sources.iter().enumerate().filter_map(|(source, other)| {
                 let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
                 own.is_of_same_cluster(other).then_some((source, found))
             });
-            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>()))
+            (group.group, GroupPlan::of(group, is_incomplete, &same.collect::<Vec<_>>()))
         };
-        let has_lost =
-            |group: &GroupExamination| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack));
         Self {
             groups: own.groups.iter().map(group_plan).collect(),
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
-            is_incomplete: own.groups.iter().any(has_lost),
+            is_incomplete,
         }
     }
 
@@ -195,7 +196,9 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
 }
 
 impl GroupPlan {
-    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)]) -> Self {
+    /// In a store that `is_incomplete`, a snapshot beyond the end of the log may have what is lost. So a recovery that was
+    /// interrupted while it copied a snapshot takes that snapshot again.
+    fn of(own: &GroupExamination, is_incomplete: bool, sources: &[(usize, &GroupExamination)]) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
         }
@@ -211,9 +214,13 @@ impl GroupPlan {
         } else if own.purged.is_none() {
             beginnings.push((SnapshotStep::Remove, None));
         }
+        let has_what_is_lost = |covered: &Id| {
+            is_incomplete && covered.index >= own.last_log_id.next_index().max(own.snapshot.next_index())
+        };
         for (source, other) in sources {
-            let fits =
-                other.sound_snapshot().filter(|covered| Some(*covered) >= own.purged && own.holds(*covered));
+            let fits = other.sound_snapshot().filter(|covered| {
+                Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
+            });
             beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
         }
         let ways =
@@ -258,11 +265,18 @@ impl KeptState {
             }
         }
         end = gap.unwrap_or(end);
-        let last = own.log_id_at(end.checked_sub(1)?)?;
+        let last = covered.filter(|_| end == first).or_else(|| own.log_id_at(end.checked_sub(1)?))?;
         let covers_damage = own.damaged_entries.first().is_some_and(|damaged| damaged.start < first);
         let purge = covered.filter(|_| covers_damage);
         let replaced_from = own.replacing_snapshot().map(|_| own.end_of_log());
-        Some(Self { replaced_from, snapshot, purge, fills, last, cut: end..own.reach().next_index() })
+        Some(Self {
+            replaced_from,
+            snapshot,
+            purge,
+            fills,
+            last,
+            cut: end..own.reach().next_index().max(end),
+        })
     }
 }
 

@@ -287,6 +287,19 @@ fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_remo
 }
 
 #[test]
+fn a_recovery_that_was_interrupted_while_it_copied_a_snapshot_takes_that_snapshot_again() {
+    let source = || Some(log(0, 20).with_snapshot(15));
+    for left in [log(0, 9), log(0, 9).purged(4)] {
+        let left = GroupExamination { fault: Some(LogFault::SetBack), ..left };
+        let plan = group_plan(left, source());
+        let taken = KeptState { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
+        assert_eq!(plan, GroupPlan::Kept(taken));
+    }
+    let sound = group_plan(log(0, 9), source());
+    assert_eq!(sound, GroupPlan::Kept(KeptState { cut: 10..10, ..upto(9) }), "only what is lost is filled");
+}
+
+#[test]
 fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     let on = |store: &str, mut group: GroupExamination| {
         group.members[0].store_id = Some(store.to_owned());

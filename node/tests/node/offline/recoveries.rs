@@ -131,6 +131,21 @@ async fn the_only_voter_goes_on_with_a_log_that_became_shorter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lost_end_of_a_log_is_taken_from_the_snapshot_of_another_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, source] = ["shorter", "source"].map(|name| root.path().join(name));
+    written(&dir, false).await;
+    copy_dir(&dir, &source);
+    let node = alone(&source).await;
+    drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
+    end([node]).await;
+    damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
+    let (said, _) = recover(&dir, &[&source]).await;
+    assert!(said.contains("the snapshot is taken from"), "{said}");
+    assert_eq!(words_served(&dir).await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_goes_on_without_its_database() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
