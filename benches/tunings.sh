@@ -20,9 +20,9 @@ cd "$(dirname "$0")/.."
 rounds=${ROUNDS:-7}
 programs=${CARGO_TARGET_DIR:-target}/release
 declare -A tunings=(
-    [memory]="YieldOnce WaitForShortBatch ApplyNow SpareFollowers"
+    [memory]="YieldOnce WaitForShortBatch ApplyNow SpareFollowers SavedIntervals"
     [kv]="YieldWhileWritesArrive NoWakeForFlush RequestsInConnectionTask GatherFrames JoinMessages"
-    [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush AwakeAfterWrite"
+    [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals AwakeAfterWrite"
 )
 kinds=(memory kv groups)
 if [ $# -gt 0 ]; then
