@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyerror::AnyError;
 use openraft_engine::HumanTime;
 
-/// A store or a state machine failed. The core that uses it then stops, because only a new start can find out what the
-/// store contains.
+/// A store or a state machine failed. The core that uses it then stops, because only a new start can find out
+/// what the store contains.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{action} failed: {source}")]
 pub struct StorageError {
@@ -32,7 +32,8 @@ impl StorageError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fatal {
-    /// The log store or the state machine failed. Repair the cause, then start the node again on the same directory.
+    /// The log store or the state machine failed. Repair the cause, then start the node again on the same
+    /// directory.
     #[error("the node stopped because its storage failed: {0}")]
     Storage(#[from] StorageError),
     /// There is a defect: an invariant was broken, or the state machine panicked.
@@ -41,7 +42,8 @@ pub enum Fatal {
     /// It was shut down, or its last handle was dropped.
     #[error("the node was shut down")]
     Stopped,
-    /// The cluster has removed this node so that it joins with a new store. The next start moves the old files aside.
+    /// The cluster has removed this node so that it joins with a new store. The next start moves the old
+    /// files aside.
     #[error(
         "the node has stopped because it is being replaced: start it again, and it moves its files aside and joins with a new store"
     )]

@@ -1,20 +1,20 @@
-//! The traits that connect the library to a store, a state machine and a network, and implementations of all of them in
-//! memory.
+//! The traits that connect the library to a store, a state machine and a network, and implementations of all
+//! of them in memory.
 //!
 //! # Layout
 //!
 //! - `traits/`: what a part must implement.
-//!   - [`RaftLogStorage`], [`RaftLogReader`], [`IoFlushed`]: the log store. [`SimpleLogStore`] is an easier trait for a
-//!     log store; [`Durable`] turns it into a `RaftLogStorage`.
-//!   - [`RaftStateMachine`], [`SnapshotSource`], [`SnapshotSink`], [`SnapshotBuilder`]: the state machine and its
-//!     snapshots. [`SnapshotStore`]: where a state machine in memory keeps its snapshots.
-//!   - [`RaftNetworkFactory`], [`RaftNetwork`], [`AppendStream`], [`RaftServer`]: the network, and the server that
-//!     answers it.
-//!   - [`IdentityStore`], [`FormationNetwork`], [`FormationServer`]: the identity of a directory, and forming a cluster.
-//!     [`JoinNetwork`], [`JoinServer`]: joining a cluster that already runs.
+//!   - [`RaftLogStorage`], [`RaftLogReader`], [`IoFlushed`]: the log store. [`SimpleLogStore`] is an easier
+//!     trait for a log store; [`Durable`] turns it into a `RaftLogStorage`.
+//!   - [`RaftStateMachine`], [`SnapshotSource`], [`SnapshotSink`], [`SnapshotBuilder`]: the state machine and
+//!     its snapshots. [`SnapshotStore`]: where a state machine in memory keeps its snapshots.
+//!   - [`RaftNetworkFactory`], [`RaftNetwork`], [`AppendStream`], [`RaftServer`]: the network, and the server
+//!     that answers it.
+//!   - [`IdentityStore`], [`FormationNetwork`], [`FormationServer`]: the identity of a directory, and forming
+//!     a cluster. [`JoinNetwork`], [`JoinServer`]: joining a cluster that already runs.
 //!   - [`GroupStore`], [`MailboxMap`], [`GroupNetwork`], [`GroupServer`]: several groups on one node.
-//! - `entries/`: [`Entry`], [`EntryBatch`] and [`EntryRange`], which are shared and encoded at most once. [`codec`]: their
-//!   stored form.
+//! - `entries/`: [`Entry`], [`EntryBatch`] and [`EntryRange`], which are shared and encoded at most once.
+//!   [`codec`]: their stored form.
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
@@ -65,8 +65,8 @@ pub use type_config::{
     SnapshotMetaOf, SnapshotReplyOf, StoredMembershipOf, VoteOf,
 };
 
-// The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied at once,
-// while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
+// The unit tests share their types, because generic code is compiled again for each. `Bytes` are copied at
+// once, while a `Vec<u8>` is encoded byte by byte, which is slow without optimization.
 #[cfg(test)]
 crate::declare_raft_types!(T: D = bytes::Bytes);
 

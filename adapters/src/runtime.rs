@@ -71,7 +71,8 @@ pub struct Env {
 pub struct Elapsed;
 
 impl Env {
-    /// Uses the tokio runtime of the calling task, and its clock. If tokio's time is paused, this time is virtual too.
+    /// Uses the tokio runtime of the calling task, and its clock. If tokio's time is paused, this time is
+    /// virtual too.
     ///
     /// # Panics
     /// If it is called outside a tokio runtime.
@@ -111,7 +112,8 @@ impl Env {
     ) -> Result<T, Elapsed> {
         let mut sleep = self.sleep(duration);
         let mut future = pin!(future);
-        // Not `select!`: this is compiled for each caller's future, and the macro is several times as much code.
+        // Not `select!`: this is compiled for each caller's future, and the macro is several times as much
+        // code.
         poll_fn(|context| {
             ready!(poll_budget(context));
             match future.as_mut().poll(context) {
@@ -130,9 +132,9 @@ fn poll_budget(context: &mut Context<'_>) -> Poll<()> {
 
 /// One timer for a task that has many deadlines and also waits for other events.
 ///
-/// It is set to the earliest deadline, and rings at that time or earlier. With nearly every message, deadlines move to
-/// a later time. The timer is then not set again: it rings too early, and the task finds that no deadline has passed.
-/// While the task knows the time anyway, the timer is not polled.
+/// It is set to the earliest deadline, and rings at that time or earlier. With nearly every message,
+/// deadlines move to a later time. The timer is then not set again: it rings too early, and the task finds
+/// that no deadline has passed. While the task knows the time anyway, the timer is not polled.
 #[derive(Default)]
 pub struct Alarm {
     armed: Option<(Timestamp, BoxFuture<'static, ()>)>,
@@ -156,13 +158,14 @@ impl Alarm {
         }
     }
 
-    /// The task has checked its deadlines at `now`. So a timer that is set to this time or earlier need not ring any more.
+    /// The task has checked its deadlines at `now`. So a timer that is set to this time or earlier need not
+    /// ring any more.
     pub fn checked(&mut self, now: Timestamp) {
         self.armed.take_if(|(at, _)| *at <= now);
     }
 
-    /// Ready once, when the timer rings. Until then, it wakes the task of `context`. `now` is the time at which the
-    /// task last checked its deadlines, if nothing has woken it since.
+    /// Ready once, when the timer rings. Until then, it wakes the task of `context`. `now` is the time at
+    /// which the task last checked its deadlines, if nothing has woken it since.
     pub fn poll(&mut self, context: &mut Context<'_>, now: Option<Timestamp>) -> Poll<()> {
         let Some((at, sleep)) = &mut self.armed else { return Poll::Pending };
         if self.awaited && now.is_some_and(|now| now < *at) {

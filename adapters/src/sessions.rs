@@ -1,8 +1,9 @@
-//! `ClientSessions`: how a state machine recognises a write that a client sends again, and does not execute it twice
-//! (thesis 6.3).
+//! `ClientSessions`: how a state machine recognises a write that a client sends again, and does not execute
+//! it twice (thesis 6.3).
 //!
-//! A client opens a session and numbers its writes in it. It sends the next write only when it no longer waits for the last
-//! one. So a state machine needs to keep only the last number and the last reply of each session.
+//! A client opens a session and numbers its writes in it. It sends the next write only when it no longer
+//! waits for the last one. So a state machine needs to keep only the last number and the last reply of each
+//! session.
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +36,8 @@ const MAX_TABLE_BYTES: u64 = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session does not exist, or no longer. If the write was sent before, it may have been executed then.
+    /// The session does not exist, or no longer. If the write was sent before, it may have been executed
+    /// then.
     #[error(
         "the session is not known: it expires an hour after its last write, or earlier if there are too many sessions"
     )]
@@ -50,8 +52,8 @@ pub enum SessionError {
     ReplyDropped,
 }
 
-/// What became of a proposal: the log id of the entry with which it was executed, and the reply. If the proposal was
-/// repeated, this is the log id of an earlier entry.
+/// What became of a proposal: the log id of the entry with which it was executed, and the reply. If the
+/// proposal was repeated, this is the log id of an earlier entry.
 pub type SessionResult<C> = Result<(LogIdOf<C>, <C as RaftTypeConfig>::R), SessionError>;
 
 /// The client sessions of a state machine: for each, its last write and the reply to it.
@@ -59,7 +61,8 @@ pub type SessionResult<C> = Result<(LogIdOf<C>, <C as RaftTypeConfig>::R), Sessi
 /// A state machine that [keeps sessions](crate::RaftStateMachine::keeps_sessions) passes each entry to
 /// [`apply`](Self::apply), and stores the sessions in its snapshots.
 pub struct ClientSessions<C: RaftTypeConfig> {
-    /// The sessions, by the index of the entry that last used them. The one that was used least recently comes first.
+    /// The sessions, by the index of the entry that last used them. The one that was used least recently
+    /// comes first.
     by_use: BTreeMap<u64, Session<C>>,
     /// The key of each session in `by_use`.
     by_client: BTreeMap<u128, u64>,
@@ -173,8 +176,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.by_use.is_empty()
     }
 
-    /// Applies one entry, which must be the next one. If the entry is a proposal that must be executed, this calls `execute`
-    /// with it. Returns the result of a proposal, and `None` for every other entry.
+    /// Applies one entry, which must be the next one. If the entry is a proposal that must be executed, this
+    /// calls `execute` with it. Returns the result of a proposal, and `None` for every other entry.
     pub fn apply(
         &mut self,
         entry: &Entry<C>,
@@ -276,8 +279,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         self.reply_bytes -= dropped;
     }
 
-    /// The sessions as the first part of a snapshot, in front of the state; nothing if the cluster has a `version` that knows no
-    /// sessions. [`read`](Self::read) reads this part.
+    /// The sessions as the first part of a snapshot, in front of the state; nothing if the cluster has a
+    /// `version` that knows no sessions. [`read`](Self::read) reads this part.
     pub fn encode(&self, version: ClusterVersion) -> Vec<u8> {
         if version < ClusterVersion::SESSIONS {
             return Vec::new();
@@ -289,7 +292,8 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         encoded
     }
 
-    /// Replaces the sessions by those at the beginning of a snapshot, which was written under the membership of this `version`.
+    /// Replaces the sessions by those at the beginning of a snapshot, which was written under the membership
+    /// of this `version`.
     ///
     /// # Errors
     /// If the bytes are no sessions. Then the present ones stay.

@@ -1,9 +1,10 @@
 //! `Tuning`: the mechanisms that serve only speed, and a switch for each, so that its gain can be measured.
 //!
-//! In a user's build all are on, and the switches compile to nothing. With the feature `tuning-switches`, the variable
-//! `OPENRAFT_WITHOUT` names those that are off, separated by commas. `benches/tunings.sh` uses this.
+//! In a user's build all are on, and the switches compile to nothing. With the feature `tuning-switches`, the
+//! variable `OPENRAFT_WITHOUT` names those that are off, separated by commas. `benches/tunings.sh` uses this.
 
-/// A mechanism without which the library is as correct, and slower. `docs/internals/tuning.md` describes each.
+/// A mechanism without which the library is as correct, and slower. `docs/internals/tuning.md` describes
+/// each.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -56,7 +57,8 @@ mod switches {
         JoinMessages,
     ];
 
-    /// One bit for each tuning that is off. A wrong name panics, because a measurement would otherwise show no gain.
+    /// One bit for each tuning that is off. A wrong name panics, because a measurement would otherwise show
+    /// no gain.
     #[cfg(feature = "tuning-switches")]
     pub(super) static OFF: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let names = std::env::var("OPENRAFT_WITHOUT").unwrap_or_default();

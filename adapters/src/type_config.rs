@@ -58,8 +58,8 @@ pub type SnapshotReplyOf<C> = SnapshotReply<<C as RaftTypeConfig>::NodeId>;
 /// );
 /// ```
 ///
-/// The defaults are `D = ()`, `R = ()`, `NodeId = u64` and `Node = BasicNode`. Give the types in this order; any of
-/// them may be left out.
+/// The defaults are `D = ()`, `R = ()`, `NodeId = u64` and `Node = BasicNode`. Give the types in this order;
+/// any of them may be left out.
 #[macro_export]
 macro_rules! declare_raft_types {
     (

@@ -1,7 +1,7 @@
 //! The engine's calls one by one: what the protocol itself costs, without tasks, storage or network.
 //!
-//! `cargo bench -p openraft-bench --bench engine`. Each call runs on a copy of a prepared engine. Its time includes
-//! taking its commands.
+//! `cargo bench -p openraft-bench --bench engine`. Each call runs on a copy of a prepared engine. Its time
+//! includes taking its commands.
 
 // The macros of criterion generate items without documentation.
 #![allow(missing_docs)]

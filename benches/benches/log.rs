@@ -2,9 +2,10 @@
 //!
 //! `cargo bench -p openraft-bench --bench log -- [DIRECTORY] [SECONDS]`
 //!
-//! The raw file is the floor: one thread writes the same bytes at once and syncs them, over blocks that exist already. `woken`
-//! is the same, but a task asks the thread for each write and waits for its answer, as it must with any log.
-//! `groups` are as many logs, each with writers of its own. A writer waits for its append before it makes the next one.
+//! The raw file is the floor: one thread writes the same bytes at once and syncs them, over blocks that exist
+//! already. `woken` is the same, but a task asks the thread for each write and waits for its answer, as it
+//! must with any log. `groups` are as many logs, each with writers of its own. A writer waits for its append
+//! before it makes the next one.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -78,7 +79,8 @@ fn main() {
     }
 }
 
-/// Runs `append`, which returns a number of entries. Returns the entries in a second, and the microseconds of processor time for one.
+/// Runs `append`, which returns a number of entries. Returns the entries in a second, and the microseconds of
+/// processor time for one.
 fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
     let (cpu, began) = (usage::cpu_time(), Instant::now());
     let entries = append() as f64;

@@ -112,7 +112,8 @@ impl Cell {
         }
     }
 
-    /// Measures in a process of its own: this program, called with `command` and the cell, prints the measurement.
+    /// Measures in a process of its own: this program, called with `command` and the cell, prints the
+    /// measurement.
     ///
     /// # Errors
     /// If the process fails. The error contains its output.

@@ -1,4 +1,5 @@
-//! Nodes of this library in one process: the state machine and the network are in memory, and usually the logs too.
+//! Nodes of this library in one process: the state machine and the network are in memory, and usually the
+//! logs too.
 
 use std::collections::BTreeMap;
 use std::path::Path;

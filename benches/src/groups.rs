@@ -1,5 +1,5 @@
-//! What many groups in one process cost: nodes with a replica of every group, all of them idle, and then with a load on one
-//! group and on all.
+//! What many groups in one process cost: nodes with a replica of every group, all of them idle, and then with
+//! a load on one group and on all.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,7 +23,8 @@ use crate::usage;
 
 /// The length of a write.
 pub const WRITE_BYTES: usize = 16;
-/// After each write, a client adds this to the number of its group. So it does not write to groups that are next to each other in memory.
+/// After each write, a client adds this to the number of its group. So it does not write to groups that are
+/// next to each other in memory.
 pub const STRIDE: usize = 61;
 /// In how many groups the first write is timed.
 const TIMED_GROUPS: usize = 200;
@@ -35,8 +36,8 @@ const REST: Duration = Duration::from_secs(6);
 /// How a client chooses the group for its next write.
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
-    /// All clients visit the groups in the same order, by [`STRIDE`]. They begin one behind the other, so at first a group gets the writes of
-    /// all clients in a short time, and stays in the processor's caches.
+    /// All clients visit the groups in the same order, by [`STRIDE`]. They begin one behind the other, so at
+    /// first a group gets the writes of all clients in a short time, and stays in the processor's caches.
     InTurn,
     /// Each client draws its groups from a seed of its own.
     AtRandom,
@@ -53,7 +54,8 @@ pub struct Groups {
     pub clients: usize,
     /// For how long each thing is measured, in milliseconds.
     pub measured_ms: u64,
-    /// The same for idle groups. Their heartbeats are counted only if this is as long as the time between two of them.
+    /// The same for idle groups. Their heartbeats are counted only if this is as long as the time between two
+    /// of them.
     pub idle_ms: u64,
     /// A directory for the logs. Without it, they are in memory.
     pub disk: Option<PathBuf>,
@@ -278,7 +280,8 @@ impl Groups {
     }
 }
 
-/// Creates a group as an application does: one node leads it, and the others join. The nodes take turns to lead.
+/// Creates a group as an application does: one node leads it, and the others join. The nodes take turns to
+/// lead.
 async fn create(number: u64, nodes: &[MultiRaft<Types>]) -> BTreeMap<u64, Raft<Types>> {
     let first = number % nodes.len() as u64 + 1;
     let leader = nodes[first as usize - 1].lead(number).await.expect("the group is new");

@@ -1,12 +1,14 @@
 //! The parts of the benchmarks: clients in a closed loop, their measurements, and clusters in one process.
 //!
-//! `cargo run --release -p openraft-bench -- cluster` measures this library alone, and `cargo bench -p openraft-bench --bench
-//! engine` the engine's calls one by one; `benches/peers`, a workspace of its own, puts the same load on others beside it. Every
-//! cell runs in a process of its own, so that neither memory nor warm caches go from one to the next.
+//! `cargo run --release -p openraft-bench -- cluster` measures this library alone, and
+//! `cargo bench -p openraft-bench --bench engine` the engine's calls one by one; `benches/peers`, a workspace
+//! of its own, puts the same load on others beside it. Every cell runs in a process of its own, so that
+//! neither memory nor warm caches go from one to the next.
 //!
 //! # Layout
 //!
-//! - [`load`]: the closed loop. Each client has one operation under way and begins the next when it has the answer.
+//! - [`load`]: the closed loop. Each client has one operation under way and begins the next when it has the
+//!   answer.
 //! - [`cell`]: what is measured in one process, and its line of JSON.
 //! - [`line`](mod@line): a line to a node of another process, which is slow or breaks.
 //! - [`cluster`]: nodes of this library in one process, with every adapter in memory.

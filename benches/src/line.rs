@@ -63,8 +63,8 @@ impl Direction {
 }
 
 impl Line {
-    /// Carries connections until the process ends. Twice a second, prints how many bytes have gone to the node, and how often
-    /// the line has broken.
+    /// Carries connections until the process ends. Twice a second, prints how many bytes have gone to the
+    /// node, and how often the line has broken.
     ///
     /// # Errors
     /// If it cannot listen on its address.

@@ -9,7 +9,8 @@ use hdrhistogram::Histogram;
 
 use crate::usage;
 
-/// How many clients record latencies. All clients are alike, and thousands of histograms would distort the measurement.
+/// How many clients record latencies. All clients are alike, and thousands of histograms would distort the
+/// measurement.
 const TIMED_CLIENTS: usize = 16;
 
 /// They time one call in this many, because reading the clock costs a noticeable part of a write.
@@ -54,8 +55,8 @@ fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are a valid precision")
 }
 
-/// Runs the clients on the caller's runtime. Each calls its own function in a loop. That function returns how many
-/// operations it has done.
+/// Runs the clients on the caller's runtime. Each calls its own function in a loop. That function returns how
+/// many operations it has done.
 ///
 /// # Panics
 /// If an operation does.

@@ -103,7 +103,8 @@ struct GroupsTable {
     /// For how many seconds idle groups are measured. They send a heartbeat every 120 seconds.
     #[arg(long, default_value_t = 120.0)]
     idle_seconds: f64,
-    /// Keep the logs on disk in this directory, until the measurement is over. Without it, they are in memory.
+    /// Keep the logs on disk in this directory, until the measurement is over. Without it, they are in
+    /// memory.
     #[arg(long)]
     disk: Option<PathBuf>,
     /// One JSON object for each number of groups instead of a table.

@@ -64,8 +64,9 @@ impl RawFile {
         self.file.sync_data()
     }
 
-    /// Gives the file to a thread. In each round, it appends as many bytes as all waiting appends state, syncs them, passes the waiter of each
-    /// to `synced`, and sleeps for `pause`. It ends when every sender is dropped, and panics if the disk fails.
+    /// Gives the file to a thread. In each round, it appends as many bytes as all waiting appends state,
+    /// syncs them, passes the waiter of each to `synced`, and sleeps for `pause`. It ends when every sender
+    /// is dropped, and panics if the disk fails.
     pub fn start<W: Send + 'static>(
         mut self,
         pause: Duration,
@@ -84,7 +85,8 @@ impl RawFile {
     }
 }
 
-/// A raw file for each node of a cluster, with a thread that writes all that waits and syncs it. There is no Raft and no network.
+/// A raw file for each node of a cluster, with a thread that writes all that waits and syncs it. There is no
+/// Raft and no network.
 pub struct RawLogs {
     /// The length of an append.
     bytes: usize,
@@ -111,7 +113,8 @@ impl RawLogs {
         Ok(logs)
     }
 
-    /// Appends to all files. Returns when a majority has synced, the first file among them: a leader applies only what it has stored.
+    /// Appends to all files. Returns when a majority has synced, the first file among them: a leader applies
+    /// only what it has stored.
     ///
     /// # Panics
     /// If the disk fails.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The processor time that this process has used, in user and kernel mode, all threads together. Counted in hundredths of
-/// a second.
+/// The processor time that this process has used, in user and kernel mode, all threads together. Counted in
+/// hundredths of a second.
 ///
 /// # Panics
 /// Where there is no `/proc`.

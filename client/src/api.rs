@@ -40,8 +40,8 @@ pub const POSTCARD: &str = "application/octet-stream";
 pub const LEADER_HEADER: &str = "openraft-leader";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
-/// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status then has no
-/// `leader_address`, because the client may be unable to reach that.
+/// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status
+/// then has no `leader_address`, because the client may be unable to reach that.
 pub const AT_OTHER_ADDRESS: &str = "at_other_address";
 /// What the answer to a request without the token says in the header `WWW-Authenticate`.
 pub const TOKEN_CHALLENGE: &str = "Bearer realm=\"openraft\"";
@@ -118,7 +118,8 @@ impl Code {
         }
     }
 
-    /// The usual status of an answer with this code. Clients do not decide by a status, because a proxy may have set it.
+    /// The usual status of an answer with this code. Clients do not decide by a status, because a proxy may
+    /// have set it.
     pub fn status(self) -> StatusCode {
         self.row().0
     }
@@ -148,8 +149,8 @@ impl ErrorBody {
         Self { code, message: message.into(), leader: None }
     }
 
-    /// The error in the body of an answer. `None` if no node has sent it: proxies may answer in JSON too, but with other
-    /// codes.
+    /// The error in the body of an answer. `None` if no node has sent it: proxies may answer in JSON too, but
+    /// with other codes.
     pub fn of(body: &[u8]) -> Option<Self> {
         serde_json::from_slice(body).ok()
     }

@@ -1,15 +1,16 @@
-//! Whether a request may be sent again. [`Client`](crate::Client), a node that forwards to its leader, and the operator's
-//! commands all decide by [`next`] and [`has_time`].
+//! Whether a request may be sent again. [`Client`](crate::Client), a node that forwards to its leader, and
+//! the operator's commands all decide by [`next`] and [`has_time`].
 //!
-//! An attempt has certainly had no effect only if it was never sent, or if a node says so. Any other answer may come from a
-//! proxy that has passed the request on, whatever its status is.
+//! An attempt has certainly had no effect only if it was never sent, or if a node says so. Any other answer
+//! may come from a proxy that has passed the request on, whatever its status is.
 
 use std::time::Duration;
 
 use crate::WriteError;
 use crate::api::Effect;
 
-/// A write that has had no effect so far is sent again only if this time is left, or a quarter of its time limit if that is less.
+/// A write that has had no effect so far is sent again only if this time is left, or a quarter of its time
+/// limit if that is less.
 const SHORTEST_RETRY: Duration = Duration::from_secs(1);
 /// An attempt with less time than this would time out, and so hide why the earlier ones have failed.
 const SHORTEST_ATTEMPT: Duration = Duration::from_millis(20);
@@ -64,14 +65,16 @@ pub fn next(sent: Sent, effect: Effect) -> Next {
         // Only a further attempt can resolve a doubt.
         (Effect::Overloaded, Sent::Read | Sent::InDoubt) => Next::Later,
         (Effect::Overloaded, Sent::Write | Sent::Repeatable) => Next::LaterOrStop,
-        // That this attempt had no effect says nothing about the earlier one, which may even be the cause of the refusal.
+        // That this attempt had no effect says nothing about the earlier one, which may even be the cause of
+        // the refusal.
         (Effect::Refused, Sent::InDoubt) => Next::StopInDoubt,
         (Effect::Refused | Effect::Done, _) => Next::Stop,
     }
 }
 
-/// Whether another attempt may begin when the time `left` remains of the request's `limit`. A write that has had no effect so
-/// far needs more time than other requests: if the attempt timed out, its outcome would be unknown.
+/// Whether another attempt may begin when the time `left` remains of the request's `limit`. A write that has
+/// had no effect so far needs more time than other requests: if the attempt timed out, its outcome would be
+/// unknown.
 pub fn has_time(sent: Sent, limit: Duration, left: Duration) -> bool {
     let needed = match sent {
         Sent::Write | Sent::Repeatable => SHORTEST_RETRY.min(limit / 4),
@@ -153,7 +156,8 @@ mod tests {
     #[test]
     fn a_write_is_sent_again_only_if_it_had_no_effect_or_may_be_repeated() {
         use Next::*;
-        // Each row: codes, and what follows for a read, a plain write, a repeatable one, and such a one in doubt.
+        // Each row: codes, and what follows for a read, a plain write, a repeatable one, and such a one in
+        // doubt.
         let table: [(&[&str], _); 6] = [
             (&["not_proposed", "not_ready", "stopped"], [Again, Again, Again, Again]),
             (&["outcome_unknown"], [Again, StopInDoubt, AgainInDoubt, AgainInDoubt]),

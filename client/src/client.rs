@@ -55,8 +55,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// # }
 /// ```
 ///
-/// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone, and all clones share
-/// their connections.
+/// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone,
+/// and all clones share their connections.
 pub struct Client<A: Protocol> {
     exchange: Exchange,
     connect: Arc<dyn Connect>,
@@ -93,11 +93,11 @@ impl<A: Protocol> fmt::Debug for Client<A> {
 }
 
 impl<A: Protocol> Client<A> {
-    /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough. This opens no
-    /// connection: the first call does.
+    /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough.
+    /// This opens no connection: the first call does.
     ///
-    /// An address may be written as `"http://host:port"` or `"https://host:port"`. With the latter, every call fails unless the client
-    /// is given [certificates](Self::tls).
+    /// An address may be written as `"http://host:port"` or `"https://host:port"`. With the latter, every
+    /// call fails unless the client is given [certificates](Self::tls).
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
         let given: Vec<String> = addresses.into_iter().map(Into::into).collect();
@@ -146,18 +146,20 @@ impl<A: Protocol> Client<A> {
         Self { within: within.min(LONGEST), ..self }
     }
 
-    /// Lets [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster has no sessions. By default, the client then
-    /// logs a warning once a minute, and writes without one.
+    /// Lets [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster has no sessions. By
+    /// default, the client then logs a warning once a minute, and writes without one.
     #[must_use]
     pub fn require_sessions(self) -> Self {
         Self { requires_sessions: true, ..self }
     }
 
-    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied it.
+    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied
+    /// it.
     ///
-    /// The command takes effect once, however often the client must send it: it does so until the time is over, in a session
-    /// that the nodes know. If the cluster has a [version](openraft_engine::ClusterVersion::SESSIONS) without sessions, the client
-    /// does not repeat a command that may have been proposed.
+    /// The command takes effect once, however often the client must send it: it does so until the time is
+    /// over, in a session that the nodes know. If the cluster has a
+    /// [version](openraft_engine::ClusterVersion::SESSIONS) without sessions, the client does not repeat a
+    /// command that may have been proposed.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
@@ -174,7 +176,8 @@ impl<A: Protocol> Client<A> {
             .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
     }
 
-    /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns the reply.
+    /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns
+    /// the reply.
     async fn repeat(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
@@ -279,10 +282,11 @@ impl<A: Protocol> Client<A> {
         end.since(self.env().now())
     }
 
-    /// Asks one node, until `end`. If no node answers, the error has the code that a node would give to the same effect.
+    /// Asks one node, until `end`. If no node answers, the error has the code that a node would give to the
+    /// same effect.
     ///
-    /// `refused` keeps the last refusal of a node during this call. If the next node does not answer, the error repeats it,
-    /// because it usually names the cause.
+    /// `refused` keeps the last refusal of a node during this call. If the next node does not answer, the
+    /// error repeats it, because it usually names the cause.
     async fn ask(
         &self,
         path: &str,
@@ -328,7 +332,8 @@ impl<A: Protocol> Client<A> {
                 (Effect::Unknown, format!("gave no answer within {}", HumanTime(self.within)))
             }
             Err(error) => {
-                // If the name service is slow, the time of a call is not enough to wait for one name after the other.
+                // If the name service is slow, the time of a call is not enough to wait for one name after
+                // the other.
                 self.targets.addresses().iter().for_each(|address| self.connect.prepare(address));
                 (error.effect(), error.to_string())
             }

@@ -6,8 +6,8 @@ use openraft_adapters::Fatal;
 
 use crate::api::{Code, Effect, ErrorBody};
 
-/// Why a write has no reply. Only after [`OutcomeUnknown`](WriteError::OutcomeUnknown) may it still take effect, and
-/// only after [`ReplyDropped`](WriteError::ReplyDropped) has it certainly taken effect.
+/// Why a write has no reply. Only after [`OutcomeUnknown`](WriteError::OutcomeUnknown) may it still take
+/// effect, and only after [`ReplyDropped`](WriteError::ReplyDropped) has it certainly taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
@@ -35,8 +35,9 @@ pub enum WriteError {
         /// What happened.
         reason: String,
     },
-    /// A write in a client session: certainly not written by this call, because the session has expired or a later write of it
-    /// came first. Open another session. If an earlier call had an unknown outcome, the outcome stays unknown.
+    /// A write in a client session: certainly not written by this call, because the session has expired or a
+    /// later write of it came first. Open another session. If an earlier call had an unknown outcome, the
+    /// outcome stays unknown.
     #[error("nothing was written: {reason}")]
     SessionOver {
         /// What happened to the session.
@@ -51,8 +52,8 @@ pub enum WriteError {
         /// Why not, and what to do.
         reason: String,
     },
-    /// Certainly not written: this node is in no cluster and will not come into one by itself. It was removed, its
-    /// `join` was refused, or its directory belongs to another cluster.
+    /// Certainly not written: this node is in no cluster and will not come into one by itself. It was
+    /// removed, its `join` was refused, or its directory belongs to another cluster.
     #[error("nothing was written: this node is not a member of its cluster: {reason}")]
     NoMember {
         /// Why, and what to do.
@@ -64,8 +65,8 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// The code with which a node answers this error. Its [`effect`](Code::effect) says whether the write may have taken
-    /// effect, also for errors that later releases add.
+    /// The code with which a node answers this error. Its [`effect`](Code::effect) says whether the write may
+    /// have taken effect, also for errors that later releases add.
     pub fn code(&self) -> Code {
         match self {
             Self::NotWritten { .. } => Code::NotProposed,
@@ -94,8 +95,8 @@ impl WriteError {
         }
     }
 
-    /// The error for a write that was tried before, if the outcome of that attempt is unknown because of `earlier`. That this
-    /// attempt had no effect says nothing about the earlier one.
+    /// The error for a write that was tried before, if the outcome of that attempt is unknown because of
+    /// `earlier`. That this attempt had no effect says nothing about the earlier one.
     #[doc(hidden)]
     #[must_use]
     pub fn after(self, earlier: Option<String>) -> Self {
@@ -140,13 +141,15 @@ pub enum ReadError {
         /// Why.
         reason: String,
     },
-    /// This node is in no cluster and will not get into one by itself. So nobody can tell it whether its state is new enough.
+    /// This node is in no cluster and will not get into one by itself. So nobody can tell it whether its
+    /// state is new enough.
     #[error("this node is not a member of its cluster: {reason}; Consistency::Stale reads what it has")]
     NoMember {
         /// Why, and what to do.
         reason: String,
     },
-    /// A [`Client`](crate::Client) only: the nodes refuse the query, or the client. Trying again does not help.
+    /// A [`Client`](crate::Client) only: the nodes refuse the query, or the client. Trying again does not
+    /// help.
     #[error("the read was refused: {reason}")]
     Refused {
         /// Why, and what to do.

@@ -1,7 +1,8 @@
-//! One request to one node, and its answer. If there is none, the error says whether the request may have arrived.
+//! One request to one node, and its answer. If there is none, the error says whether the request may have
+//! arrived.
 //!
-//! An [`Exchange`] takes its connections from [`Connect`], and its time and tasks from an [`Env`]. It never sends a request
-//! twice.
+//! An [`Exchange`] takes its connections from [`Connect`], and its time and tasks from an [`Env`]. It never
+//! sends a request twice.
 
 mod connect;
 mod liveness;
@@ -34,8 +35,8 @@ pub use runtime::env_of_caller;
 
 /// The largest answer that is read into memory, unless [`Exchange::with_max_answer_bytes`] says otherwise.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request that is sent in
-/// that moment has an unknown outcome.
+/// How long an unused connection stays open. A node closes one of HTTP/1.1 after 30 seconds, and a request
+/// that is sent in that moment has an unknown outcome.
 const IDLE: Duration = Duration::from_secs(15);
 /// A late answer to a ping ends no connection: `liveness` decides that.
 const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -112,7 +113,8 @@ impl Answer {
     }
 }
 
-/// Why a request has no answer. The text follows the name of the node, as in "10.0.0.1:7000 cannot be reached: …".
+/// Why a request has no answer. The text follows the name of the node, as in "10.0.0.1:7000 cannot be
+/// reached: …".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoAnswer {
@@ -163,8 +165,8 @@ impl Exchange {
                 pool.http2_only(true);
                 pool.http2_keep_alive_interval(liveness::PING_AFTER).http2_keep_alive_timeout(PING_TIMEOUT);
                 pool.http2_keep_alive_while_idle(true);
-                // An answer that crosses the reset of its request counts as an error of the node. By default, the 1,025th
-                // of a connection ends it for all callers.
+                // An answer that crosses the reset of its request counts as an error of the node. By default,
+                // the 1,025th of a connection ends it for all callers.
                 pool.http2_max_local_error_reset_streams(None);
                 pool.http2_initial_stream_window_size(STREAM_WINDOW);
                 pool.http2_initial_connection_window_size(CONNECTION_WINDOW);
@@ -217,7 +219,8 @@ impl Exchange {
         }
     }
 
-    /// Like [`ask`](Self::ask), but the time begins when there is a connection. Before that, the limits of [`Connect`] apply.
+    /// Like [`ask`](Self::ask), but the time begins when there is a connection. Before that, the limits of
+    /// [`Connect`] apply.
     ///
     /// # Errors
     /// Like [`ask`](Self::ask).
@@ -240,7 +243,8 @@ impl Exchange {
         }
     }
 
-    /// Sends `request` to `target`, and returns the answer before its body was read. There is no limit of time or size.
+    /// Sends `request` to `target`, and returns the answer before its body was read. There is no limit of
+    /// time or size.
     ///
     /// # Errors
     /// If no answer begins.

@@ -31,18 +31,19 @@
 //! # }
 //! ```
 //!
-//! Keep the type that implements [`App`] in a library that nodes and clients share. `openraft-node` has everything that is here
-//! under the same names, so that library needs this package only.
+//! Keep the type that implements [`App`] in a library that nodes and clients share. `openraft-node` has
+//! everything that is here under the same names, so that library needs this package only.
 //!
 //! # Layout
 //!
-//! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be for a query.
-//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts` decides what may be
-//!   sent again, and `targets` to which node.
+//! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be
+//!   for a query.
+//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts`
+//!   decides what may be sent again, and `targets` to which node.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
-//! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how commands and replies are
-//!   encoded. Nodes and the operator's commands use these as well.
+//! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how
+//!   commands and replies are encoded. Nodes and the operator's commands use these as well.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // A program that is no node has no `Env`: for it, this crate makes one from tokio's clock and tasks.
 

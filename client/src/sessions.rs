@@ -1,6 +1,7 @@
 //! `Sessions`: the client sessions in which a [`Client`](crate::Client) writes.
 //!
-//! A session is for one write at a time, so the client opens as many as it has writes at the same time, and uses them again.
+//! A session is for one write at a time, so the client opens as many as it has writes at the same time, and
+//! uses them again.
 
 use std::time::Duration;
 
@@ -30,14 +31,16 @@ struct Session {
     used: Instant,
 }
 
-/// A session while a write uses it; none if the cluster has no sessions. It can be used again when this is dropped.
+/// A session while a write uses it; none if the cluster has no sessions. It can be used again when this is
+/// dropped.
 pub(crate) struct SessionInUse<'a> {
     session: Option<Session>,
     sessions: &'a Sessions,
 }
 
 impl Sessions {
-    /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the cluster has lately had none.
+    /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the
+    /// cluster has lately had none.
     pub(crate) fn lend(&self, is_required: bool) -> Option<SessionInUse<'_>> {
         let mut known = self.0.lock();
         let now = Instant::now();
@@ -75,7 +78,8 @@ impl SessionInUse<'_> {
         self.session.is_some()
     }
 
-    /// The path for the next write. If an earlier write is still on its way, it takes effect before this one or never.
+    /// The path for the next write. If an earlier write is still on its way, it takes effect before this one
+    /// or never.
     pub(crate) fn next_write(&mut self) -> String {
         match &mut self.session {
             Some(Session { id, last, used }) => {

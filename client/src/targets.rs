@@ -1,4 +1,5 @@
-//! `Targets`: which node a client asks next. It is the leader if one is known, otherwise one address after the other.
+//! `Targets`: which node a client asks next. It is the leader if one is known, otherwise one address after
+//! the other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,10 +7,12 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-/// For how long a client avoids a leader in its list that it could not reach. Other nodes forward to the leader meanwhile.
+/// For how long a client avoids a leader in its list that it could not reach. Other nodes forward to the
+/// leader meanwhile.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
 
-/// The addresses that a client was given, and the leader if a node has named it. All requests of the client share this.
+/// The addresses that a client was given, and the leader if a node has named it. All requests of the client
+/// share this.
 #[derive(Debug)]
 pub struct Targets {
     addresses: Vec<String>,
@@ -66,7 +69,8 @@ impl Targets {
         }
     }
 
-    /// Notes that `target` has failed. The next address is asked from now on, unless another request has noted this already.
+    /// Notes that `target` has failed. The next address is asked from now on, unless another request has
+    /// noted this already.
     pub fn failed(&self, target: &str) {
         let mut hints = self.hints.lock();
         match &hints.leader {
@@ -79,9 +83,9 @@ impl Targets {
         }
     }
 
-    /// Like [`failed`](Self::failed), for a node that cannot be reached and a client whose requests other nodes forward. If it
-    /// is the leader, it is avoided for a while. One that is not in the list is avoided for ever, because the nodes may use
-    /// addresses among themselves that clients cannot reach.
+    /// Like [`failed`](Self::failed), for a node that cannot be reached and a client whose requests other
+    /// nodes forward. If it is the leader, it is avoided for a while. One that is not in the list is avoided
+    /// for ever, because the nodes may use addresses among themselves that clients cannot reach.
     pub fn avoid(&self, target: &str, now: Timestamp) {
         let mut hints = self.hints.lock();
         if hints.leader.as_deref() == Some(target) {

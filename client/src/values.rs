@@ -1,4 +1,5 @@
-//! Encodes the application's values with postcard, and builds the error messages for bytes that do not decode.
+//! Encodes the application's values with postcard, and builds the error messages for bytes that do not
+//! decode.
 
 use std::any::type_name;
 

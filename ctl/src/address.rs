@@ -67,7 +67,8 @@ pub(crate) fn parse_endpoint_or_https(text: &str) -> Result<String, AddressError
     }
 }
 
-/// The `HOST:PORT` at which nodes reach another one, in any form of an endpoint. Whether they use TLS is their own setting.
+/// The `HOST:PORT` at which nodes reach another one, in any form of an endpoint. Whether they use TLS is
+/// their own setting.
 pub(crate) fn parse_node_address(text: &str) -> Result<String, AddressError> {
     Ok(without_https(&parse_endpoint_or_https(text)?).0.to_owned())
 }

@@ -67,7 +67,8 @@ pub struct Restored {
     pub cluster: String,
 }
 
-/// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start that node.
+/// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start
+/// that node.
 pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> String) -> Result<(), Failure> {
     let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
     let backup = open(file).await?;

@@ -1,5 +1,5 @@
-//! The client finds the leader among the endpoints, and repeats requests if this is safe. Its errors say whether a request had no
-//! effect, or its outcome is unknown.
+//! The client finds the leader among the endpoints, and repeats requests if this is safe. Its errors say
+//! whether a request had no effect, or its outcome is unknown.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ pub use crate::verdict::Repeat;
 use crate::verdict::{self, Verdict};
 use crate::wire::{ErrorBody, ErrorCode, STATUS_PATH, leader_only};
 
-/// How long one attempt may take before the client asks another node. This is longer than the default write timeout of a node,
-/// because the node's own answer says more.
+/// How long one attempt may take before the client asks another node. This is longer than the default write
+/// timeout of a node, because the node's own answer says more.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a node may take to name the leader. So a node that hangs does not delay the client for long.
@@ -68,7 +68,8 @@ impl From<CallError> for Failure {
 }
 
 impl CallError {
-    /// Changes the error of a request that earlier releases do not support: says that the node cannot `do_it`.
+    /// Changes the error of a request that earlier releases do not support: says that the node cannot
+    /// `do_it`.
     pub fn of_an_earlier_release(self, do_it: &str) -> Failure {
         match self {
             Self::Refused(ErrorBody { code: ErrorCode::UnknownRoute, .. }) => Failure::error(format!(
@@ -80,8 +81,8 @@ impl CallError {
     }
 }
 
-/// The pause after `pause`. Each one is the first pause and an eighth of all pauses before. So after an outage, a client waits
-/// only a little longer than the outage lasted.
+/// The pause after `pause`. Each one is the first pause and an eighth of all pauses before. So after an
+/// outage, a client waits only a little longer than the outage lasted.
 fn longer_pause(pause: Duration) -> Duration {
     (pause + pause / 8).min(LONGEST_PAUSE)
 }
@@ -90,7 +91,8 @@ fn longer_pause(pause: Duration) -> Duration {
 pub struct Client {
     http: Http,
     targets: Targets,
-    /// When the last search for the leader began. The request that searches has the lock, and others wait for its result.
+    /// When the last search for the leader began. The request that searches has the lock, and others wait for
+    /// its result.
     last_search: tokio::sync::Mutex<Option<Timestamp>>,
     timeout: Duration,
     /// Whether the client waits for an overloaded leader without a limit.
@@ -133,7 +135,8 @@ impl Answered {
 }
 
 impl Client {
-    /// Creates a client for the nodes at `endpoints`, at least one. `timeout` is the time limit of every request.
+    /// Creates a client for the nodes at `endpoints`, at least one. `timeout` is the time limit of every
+    /// request.
     ///
     /// # Panics
     /// If there are no endpoints.
@@ -159,7 +162,8 @@ impl Client {
             .then(|| Self { http: self.http.clone(), ..Self::new(endpoints, self.timeout) })
     }
 
-    /// For large amounts of work: the time limit begins again whenever the leader answers that it is overloaded.
+    /// For large amounts of work: the time limit begins again whenever the leader answers that it is
+    /// overloaded.
     pub fn patient(self) -> Self {
         Self { patient: true, ..self }
     }
@@ -169,8 +173,9 @@ impl Client {
         self.call_at(Recipient::Leader, call, repeat).await
     }
 
-    /// Sends `call`, which may be repeated, to one endpoint after the other until it succeeds, is refused, or its time is over. Always begins with
-    /// the first endpoint, so that a node that is up again is used again.
+    /// Sends `call`, which may be repeated, to one endpoint after the other until it succeeds, is refused, or
+    /// its time is over. Always begins with the first endpoint, so that a node that is up again is used
+    /// again.
     pub async fn call_anyone(&self, call: &Call) -> Result<Answered, CallError> {
         self.call_at(Recipient::Anyone, call, Repeat::Freely).await
     }
@@ -188,7 +193,8 @@ impl Client {
         let mut waited = false;
         let mut pause = FIRST_PAUSE;
         let mut attempts = 0;
-        // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later attempt succeeds.
+        // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later
+        // attempt succeeds.
         let mut unknown: Option<String> = None;
         let mut last = "none: no node named a leader in time".to_owned();
         // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
@@ -233,8 +239,8 @@ impl Client {
                 Verdict::Ask { leader, reason } if recipient == Recipient::Leader => {
                     tracing::debug!(%target, %leader, %reason, "following a redirect");
                     self.targets.leads(&leader, env.now());
-                    // The client goes to the first leader that is named at once. Later it pauses, because two nodes might
-                    // name each other.
+                    // The client goes to the first leader that is named at once. Later it pauses, because two
+                    // nodes might name each other.
                     if attempts == 1 {
                         refused = Some(format!("{target} answered: {reason}"));
                         last = reason;
@@ -273,7 +279,8 @@ impl Client {
         }
     }
 
-    /// The error after the last attempt. `unknown` says why the outcome of an attempt is unknown, if there was one.
+    /// The error after the last attempt. `unknown` says why the outcome of an attempt is unknown, if there
+    /// was one.
     fn out_of_time(&self, unknown: Option<String>, last: String) -> CallError {
         match unknown {
             Some(reason) => CallError::OutcomeUnknown { reason },
@@ -281,12 +288,12 @@ impl Client {
         }
     }
 
-    /// If the leader is not known, asks all endpoints at once, and takes the first answer that names one. A leader that has just
-    /// failed may still name itself, because it is cut off from the other nodes. It is believed only if no other node names a
-    /// leader.
+    /// If the leader is not known, asks all endpoints at once, and takes the first answer that names one. A
+    /// leader that has just failed may still name itself, because it is cut off from the other nodes. It is
+    /// believed only if no other node names a leader.
     ///
-    /// At its address for clients, a node names only the id of the leader. Then the client takes the endpoint that leads, or else one
-    /// that knows a leader, and passes requests on.
+    /// At its address for clients, a node names only the id of the leader. Then the client takes the endpoint
+    /// that leads, or else one that knows a leader, and passes requests on.
     async fn look_for_leader(&self) {
         let env = self.http.env();
         let arrived = env.now();
@@ -332,7 +339,8 @@ impl Client {
         self.http.call(endpoint, call, self.timeout).await
     }
 
-    /// Waits for the name in `endpoint`, so that a slow name service does not count against the time for the node's answer.
+    /// Waits for the name in `endpoint`, so that a slow name service does not count against the time for the
+    /// node's answer.
     pub(crate) async fn look_up(&self, endpoint: &str) {
         self.http.look_up(endpoint, self.timeout).await;
     }

@@ -16,9 +16,9 @@ pub enum Command {
     Status(StatusOptions),
     /// Check that every endpoint can serve; if not, exit with 1.
     ///
-    /// For scripts that wait for a cluster, and for health checks of containers. In a container, check only its own node:
-    /// --endpoints 127.0.0.1:PORT. If a failed check restarts the container, use --live, because a restart does not help a
-    /// node that waits for others.
+    /// For scripts that wait for a cluster, and for health checks of containers. In a container, check only
+    /// its own node: --endpoints 127.0.0.1:PORT. If a failed check restarts the container, use --live,
+    /// because a restart does not help a node that waits for others.
     ///
     /// It also fails if the endpoints belong to different clusters. It warns of groups without a leader.
     Health(HealthOptions),
@@ -35,8 +35,8 @@ pub enum Command {
     TransferLeader(TransferOptions),
     /// End an upgrade: use the features of the new release.
     ///
-    /// Before this, every node can go back to the earlier release. Afterwards none can, and the cluster refuses nodes of the
-    /// earlier release. All members must run and answer.
+    /// Before this, every node can go back to the earlier release. Afterwards none can, and the cluster
+    /// refuses nodes of the earlier release. All members must run and answer.
     RaiseVersion(RaiseOptions),
     /// Make the nodes take a snapshot now.
     ///
@@ -44,34 +44,37 @@ pub enum Command {
     Snapshot(SnapshotOptions),
     /// Write the whole state into one file.
     ///
-    /// `restore` makes a new cluster from the file. It contains every write that was acknowledged before the backup began. It has
-    /// a checksum, and replaces an earlier file only when it is complete. Its content is a snapshot of the application, which other
-    /// programs cannot read.
+    /// `restore` makes a new cluster from the file. It contains every write that was acknowledged before the
+    /// backup began. It has a checksum, and replaces an earlier file only when it is complete. Its content is
+    /// a snapshot of the application, which other programs cannot read.
     ///
     /// It is refused if the cluster has groups. Only its owner can read the file.
     Backup(BackupOptions),
     /// Check a backup, or make a new cluster from it.
     ///
-    /// This needs no running cluster. The new node starts alone with the whole state, and other nodes can join it. So
-    /// restore on one machine only. The new
-    /// cluster and the old one refuse each other. To replace the old cluster, stop all its nodes first.
+    /// This needs no running cluster. The new node starts alone with the whole state, and other nodes can
+    /// join it. So restore on one machine only. The new cluster and the old one refuse each other. To replace
+    /// the old cluster, stop all its nodes first.
     Restore(RestoreOptions),
     /// Prepare a stopped node's directory for an earlier release.
     ///
-    /// Use this to undo an upgrade whose version was not raised yet. The directory is then ready for the release that the
-    /// version of its cluster allows, 0.1.0 or 0.2.0. Nothing is lost. docs/upgrading.md explains the steps.
+    /// Use this to undo an upgrade whose version was not raised yet. The directory is then ready for the
+    /// release that the version of its cluster allows, 0.1.0 or 0.2.0. Nothing is lost. docs/upgrading.md
+    /// explains the steps.
     GoBack(GoBackOptions),
     /// Look for damage in the directories of stopped nodes.
     ///
-    /// Reads everything, and compares every entry and every snapshot with its checksum. If something is damaged, the exit code is 1.
+    /// Reads everything, and compares every entry and every snapshot with its checksum. If something is
+    /// damaged, the exit code is 1.
     ///
     /// Changes no byte, and works on a read-only disk.
     Doctor(DoctorOptions),
     /// Save the data when most nodes are permanently lost.
     ///
-    /// Reads everything in the directories of stopped nodes. Shows what each holds of each group, what is damaged, and which one to
-    /// take. Changes no byte. With --new-cluster, the node of that directory becomes the only member of a new cluster. This is also
-    /// the way out for a cluster of one node whose log is damaged. docs/recovery.md explains each step.
+    /// Reads everything in the directories of stopped nodes. Shows what each holds of each group, what is
+    /// damaged, and which one to take. Changes no byte. With --new-cluster, the node of that directory
+    /// becomes the only member of a new cluster. This is also the way out for a cluster of one node whose log
+    /// is damaged. docs/recovery.md explains each step.
     Recover(RecoverOptions),
 }
 

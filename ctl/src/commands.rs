@@ -1,7 +1,7 @@
 //! `Commands`: all commands of this release.
 //!
-//! Programs match on [`Command`] and build its variants, so it gains neither variants nor fields. What came later is added to its
-//! command line here.
+//! Programs match on [`Command`] and build its variants, so it gains neither variants nor fields. What came
+//! later is added to its command line here.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
 
@@ -16,8 +16,8 @@ use crate::{Command, Program, members};
 const WHOLE_CLUSTER: &str = "whole_cluster";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`, `member remove --despite-groups` and
-/// `health --cluster`.
+/// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`,
+/// `member remove --despite-groups` and `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
 

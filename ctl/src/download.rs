@@ -25,15 +25,15 @@ use crate::wire::{self, ErrorBody};
 /// Reads a file that was just written, and says what it holds.
 type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
-/// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`, which only its owner
-/// can read. Without `output`, or with `-`, it goes to standard output. If the transfer breaks, this fails: another node cannot
-/// continue it, because its state may be that of another log index.
+/// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`,
+/// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
+/// breaks, this fails: another node cannot continue it, because its state may be that of another log index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
     download_checked(cluster, call, output, |_| Box::pin(async { Ok(()) })).await.map(drop)
 }
 
-/// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check` has found; `None`
-/// if the output is no file, and so cannot be read again.
+/// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check`
+/// has found; `None` if the output is no file, and so cannot be read again.
 pub(crate) async fn download_checked<T>(
     cluster: &ClusterOptions,
     call: &Call,
@@ -61,7 +61,8 @@ pub(crate) async fn download_checked<T>(
                 let body = response.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
                 let reason = format!("{endpoint}: {}", ErrorBody::message_of(status, &body));
                 if status == StatusCode::UNPROCESSABLE_ENTITY {
-                    // No other node is asked: it might accept only because it does not know the reason for the refusal.
+                    // No other node is asked: it might accept only because it does not know the reason for
+                    // the refusal.
                     return Err(Failure::error(reason));
                 }
                 reasons.push(reason);
@@ -72,7 +73,8 @@ pub(crate) async fn download_checked<T>(
     Err(Failure::error(format!("no endpoint gives its state: {}", reasons.join("; "))))
 }
 
-/// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would use up the timeout.
+/// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would
+/// use up the timeout.
 async fn silent_ones_last(client: &Client) -> Vec<&String> {
     let mut endpoints: Vec<_> = client.endpoints().iter().collect();
     if endpoints.len() > 1 {
@@ -82,7 +84,8 @@ async fn silent_ones_last(client: &Client) -> Vec<&String> {
     endpoints
 }
 
-/// Waits for the head of the answer, for as long as the node answers checks of its health: a large snapshot takes long to build.
+/// Waits for the head of the answer, for as long as the node answers checks of its health: a large snapshot
+/// takes long to build.
 async fn open(
     http: &Http,
     endpoint: &str,
@@ -102,7 +105,8 @@ async fn open(
     }
 }
 
-/// Writes `file` as a whole: what was there before stays until the new content is complete, durable, and has passed `check`.
+/// Writes `file` as a whole: what was there before stays until the new content is complete, durable, and has
+/// passed `check`.
 async fn write_file<T>(
     body: Incoming,
     patience: Duration,

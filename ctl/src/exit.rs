@@ -1,5 +1,5 @@
-//! Ends the program with one of five exit codes. After a failure, it prints one line on standard error, unless only the reader of
-//! its output has ended.
+//! Ends the program with one of five exit codes. After a failure, it prints one line on standard error,
+//! unless only the reader of its output has ended.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -39,8 +39,8 @@ impl Failure {
             let _ = io::stderr().write_all(self.text(program, io::stderr().is_terminal()).as_bytes());
         }
         if matches!(self, Self::Interrupted(_)) {
-            // A shell that runs a script stops it only if the command was ended by the signal. If that fails, the exit code
-            // says the same.
+            // A shell that runs a script stops it only if the command was ended by the signal. If that fails,
+            // the exit code says the same.
             let _ = signal_hook::low_level::emulate_default_handler(SIGINT);
         }
         ExitCode::from(match self {

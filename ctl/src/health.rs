@@ -20,8 +20,8 @@ use crate::wire::{self, ErrorBody};
 const MAX_LEADERLESS: Duration = Duration::from_secs(10);
 /// The pause before the groups are looked at again.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long members may take to answer if their groups only cause warnings. The check of a container must not time out because
-/// another node hangs.
+/// How long members may take to answer if their groups only cause warnings. The check of a container must not
+/// time out because another node hangs.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long they may take otherwise.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,8 +122,8 @@ pub(crate) async fn warn_of_groups(client: &Client, found: &[Found]) {
     }
 }
 
-/// Looks at the groups until each has shown a leader. An error names those that have shown none for [`MAX_LEADERLESS`], and the
-/// nodes that take no part.
+/// Looks at the groups until each has shown a leader. An error names those that have shown none for
+/// [`MAX_LEADERLESS`], and the nodes that take no part.
 async fn check_groups(look: impl AsyncFn() -> Result<GroupsHealth, String>) -> Result<(), String> {
     let mut health = look().await?;
     let end = Instant::now() + MAX_LEADERLESS;

@@ -14,7 +14,8 @@ use openraft_node::network_http::Dialer;
 
 use crate::access::Access;
 
-/// How long it may take to open a connection. This is short, so that a node which is down does not delay the request.
+/// How long it may take to open a connection. This is short, so that a node which is down does not delay the
+/// request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The largest answer that is read into memory: 1 MiB of data, of which JSON may write every byte in six.
@@ -121,8 +122,8 @@ impl Http {
         Self { exchange: exchange.with_token(token).with_max_answer_bytes(MAX_ANSWER_BYTES), dialer }
     }
 
-    /// Waits for the name in `target`, at most for `within`. A request that is sent only once needs this first, because its
-    /// connection does not wait for a slow name service.
+    /// Waits for the name in `target`, at most for `within`. A request that is sent only once needs this
+    /// first, because its connection does not wait for a slow name service.
     pub(crate) async fn look_up(&self, target: &str, within: Duration) {
         // If there is no answer, the request says so.
         let _ = self.env().timeout(within, self.dialer.look_up(target)).await;
@@ -137,7 +138,8 @@ impl Http {
         self.ask(target, call.request(), within).await
     }
 
-    /// Like [`call`](Self::call), and tells the node the time, so that it says before the end what it waits for.
+    /// Like [`call`](Self::call), and tells the node the time, so that it says before the end what it waits
+    /// for.
     pub(crate) async fn call_with_deadline(
         &self,
         target: &str,

@@ -1,7 +1,8 @@
-//! An operator's commands for every cluster whose nodes run [`openraft_node`]: the program `raftctl`, and the same commands
-//! for the command lines of other programs.
+//! An operator's commands for every cluster whose nodes run [`openraft_node`]: the program `raftctl`, and the
+//! same commands for the command lines of other programs.
 //!
-//! To have them in a program of your own, add [`Commands`] to its commands, and describe the program in a [`Program`]:
+//! To have them in a program of your own, add [`Commands`] to its commands, and describe the program in a
+//! [`Program`]:
 //!
 //! ```
 //! use clap::{CommandFactory, FromArgMatches, Parser};
@@ -39,22 +40,26 @@
 //!
 //! # Layout
 //!
-//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options. [`Program`]: whose commands
-//!   they are.
-//! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the signals.
+//! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options.
+//!   [`Program`]: whose commands they are.
+//! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the
+//!   signals.
 //! - [`client`]: finds the leader, and repeats what may be repeated.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`input`]: the limit for a file that a command reads whole.
 //! - [`output`], [`exit`]: how results and errors are printed, and how the program ends.
 //!
-//! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays public.
+//! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays
+//! public.
 //!
-//! - `status`, with the `table` of nodes, and `health`. `members`: who is in the cluster; `replace` brings one back.
-//! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the version.
-//!   `require_token`: the token between nodes.
+//! - `status`, with the `table` of nodes, and `health`. `members`: who is in the cluster; `replace` brings
+//!   one back.
+//! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the
+//!   version. `require_token`: the token between nodes.
 //! - `backup`: a backup and its restoring; `download` copies it.
 //! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run.
-//! - `verdict`: what an answer means for the client. `progress`, `spoken`: a line of progress, and text that fits a terminal.
+//! - `verdict`: what an answer means for the client. `progress`, `spoken`: a line of progress, and text that
+//!   fits a terminal.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -130,8 +130,8 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     )))
 }
 
-/// Gets the leader's status through another node, if `status` names a leader without its address. Nodes do that at their address
-/// for clients.
+/// Gets the leader's status through another node, if `status` names a leader without its address. Nodes do
+/// that at their address for clients.
 pub(crate) async fn leader_status_via_follower(client: &Client, status: &NodeStatus) -> Option<NodeStatus> {
     let leader = status.leader.filter(|leader| *leader != status.id && status.leader_address.is_none())?;
     let answered = client.call(&Call::new(Method::GET, CLUSTER_PATH), Repeat::Freely).await.ok()?;

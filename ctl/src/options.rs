@@ -14,7 +14,8 @@ use crate::output::OutputOptions;
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]
 pub struct ClusterOptions {
-    /// Addresses of nodes, HOST:PORT or a URL with http:// or https://, separated by commas. One that runs is enough.
+    /// Addresses of nodes, HOST:PORT or a URL with http:// or https://, separated by commas. One that runs is
+    /// enough.
     #[arg(
         short,
         long,
@@ -101,11 +102,12 @@ pub struct RecoverOptions {
     /// With --new-cluster: the new address of the node. By default, it keeps its address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, requires = "new_cluster")]
     pub(crate) address: Option<String>,
-    /// With --new-cluster: another directory that is left, from which damaged entries and snapshots are taken. It is only read.
+    /// With --new-cluster: another directory that is left, from which damaged entries and snapshots are
+    /// taken. It is only read.
     #[arg(long, value_name = "DIR", requires = "new_cluster")]
     pub(crate) fill_from: Vec<PathBuf>,
-    /// Whether the program keeps its snapshots outside the store, so that it is no damage if there are none. By default,
-    /// --new-cluster assumes this of a directory without any snapshot.
+    /// Whether the program keeps its snapshots outside the store, so that it is no damage if there are none.
+    /// By default, --new-cluster assumes this of a directory without any snapshot.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) own_snapshots: Option<bool>,
 }
@@ -212,13 +214,15 @@ pub enum MemberCommand {
         /// The address of the node.
         #[arg(value_parser = parse_node_address)]
         address: String,
-        /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught up.
+        /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught
+        /// up.
         #[arg(long)]
         learner: bool,
     },
     /// Remove a voter or a learner. A leader first hands over its leadership.
     ///
-    /// This is refused if a group in which the node votes would be left without a majority of voters that answer.
+    /// This is refused if a group in which the node votes would be left without a majority of voters that
+    /// answer.
     Remove {
         /// The nodes to ask.
         #[command(flatten)]
@@ -251,7 +255,8 @@ pub enum MemberCommand {
 /// Whether a change begins although voters do not answer.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ForceOption {
-    /// Make the change even if too few voters answer. The cluster then accepts no writes until enough of them run again.
+    /// Make the change even if too few voters answer. The cluster then accepts no writes until enough of them
+    /// run again.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -7,7 +7,8 @@ use crate::backup::Restored;
 pub struct Program {
     /// What it is called.
     pub name: &'static str,
-    /// The nodes that are asked if none are given, with commas between them. If there are none, the option is required.
+    /// The nodes that are asked if none are given, with commas between them. If there are none, the option is
+    /// required.
     pub endpoints: Option<&'static str>,
     /// The variables from which it takes options that are not given.
     pub environment: Environment,
@@ -31,7 +32,8 @@ pub struct Environment {
 }
 
 impl Program {
-    /// Gives every command that asks nodes the default endpoints and the environment variables of this program.
+    /// Gives every command that asks nodes the default endpoints and the environment variables of this
+    /// program.
     #[must_use]
     pub fn prepare(&self, command: clap::Command) -> clap::Command {
         let asks_nodes = command.get_arguments().any(|argument| argument.get_id() == "endpoints");

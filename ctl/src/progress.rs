@@ -14,7 +14,8 @@ pub const AGAIN: &str = "\r\x1b[K";
 const WIDTH: usize = 79;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this exists, the terminal has a line that says what the command does and for how long. Nothing is written to a pipe or a file.
+/// While this exists, the terminal has a line that says what the command does and for how long. Nothing is
+/// written to a pipe or a file.
 pub struct Progress(Arc<Mutex<ProgressState>>);
 
 // The lock does not say so itself. Every change is one assignment, so a panic leaves the state valid.

@@ -45,7 +45,8 @@ fn failure(error: RecoveryError) -> Failure {
     Failure::error(error.to_string())
 }
 
-/// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that one may have the most data.
+/// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that
+/// one may have the most data.
 async fn look(program: &str, options: &RecoverOptions) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {

@@ -1,4 +1,5 @@
-//! `status`: asks every endpoint about itself, and shows each answer without waiting for nodes that do not answer.
+//! `status`: asks every endpoint about itself, and shows each answer without waiting for nodes that do not
+//! answer.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -25,8 +26,8 @@ use crate::client::Client;
 
 /// Answers that come within this time are shown together, in the order of the endpoints.
 pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
-/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may hang. `status`
-/// waits at least as long for the other endpoints when one has answered.
+/// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
+/// hang. `status` waits at least as long for the other endpoints when one has answered.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
 const REFUSED_WORDS: &str = "shows no status";
@@ -34,7 +35,8 @@ const NO_ANSWER_WORDS: &str = "gave no answer";
 /// How often `--watch` shows the nodes.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each as it comes.
+/// Returns the results of `asked`: first those that come within the time `together`, in order, and then each
+/// as it comes.
 pub(crate) fn in_arrival_order<T>(
     asked: impl Iterator<Item = impl Future<Output = T>>,
     together: impl Future,
@@ -54,8 +56,8 @@ pub(crate) fn in_arrival_order<T>(
     })
 }
 
-/// Prints the status of every endpoint. `program` is the name of the command with which an operator can raise the version.
-/// Fails if none answers, or if they belong to different clusters.
+/// Prints the status of every endpoint. `program` is the name of the command with which an operator can raise
+/// the version. Fails if none answers, or if they belong to different clusters.
 pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure> {
     if options.watch {
         return watch(program, options).await;
@@ -148,7 +150,8 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     )))
 }
 
-/// Fails if two leaders do not have each other's stores as members. A list of one node forms a cluster with the same id each time.
+/// Fails if two leaders do not have each other's stores as members. A list of one node forms a cluster with
+/// the same id each time.
 fn check_no_twins(found: &[Found]) -> Result<(), Failure> {
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();

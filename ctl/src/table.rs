@@ -21,7 +21,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Returns one line for each node, and below them what the nodes wait for. A node without a status has the reason in its line.
+    /// Returns one line for each node, and below them what the nodes wait for. A node without a status has
+    /// the reason in its line.
     pub fn lines(&mut self, nodes: &[Found]) -> String {
         let mut rows = Vec::new();
         if self.widths.is_none() {
@@ -102,7 +103,8 @@ pub fn releases(nodes: &[Found]) -> String {
     releases.into_iter().map(line).collect()
 }
 
-/// The version of the cluster, and whether `program` can raise it. The leader knows it; without a leader, any node that has one.
+/// The version of the cluster, and whether `program` can raise it. The leader knows it; without a leader, any
+/// node that has one.
 pub fn version(program: &str, nodes: &[Found]) -> String {
     let found = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let Some((status, version)) = found

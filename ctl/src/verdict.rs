@@ -1,5 +1,5 @@
-//! What the result of an attempt means for a request: whether it is sent again, and to which node. The rule is that of all
-//! clients, in `openraft-client`; this adds the codes of applications, and the words.
+//! What the result of an attempt means for a request: whether it is sent again, and to which node. The rule
+//! is that of all clients, in `openraft-client`; this adds the codes of applications, and the words.
 
 use openraft_client::api::{self, Code, Effect};
 use openraft_client::shared::attempts::{self, Next, Sent};
@@ -15,8 +15,9 @@ pub enum Repeat {
     Freely,
     /// No. It is sent again only if it certainly had no effect.
     OnlyIfNotDone,
-    /// Yes. It is a write on the condition of a certain version, which it changes. So at most one attempt takes
-    /// effect. But if a later attempt finds another version, the reason may be an earlier attempt of unknown outcome.
+    /// Yes. It is a write on the condition of a certain version, which it changes. So at most one attempt
+    /// takes effect. But if a later attempt finds another version, the reason may be an earlier attempt of
+    /// unknown outcome.
     WhileVersionStands,
 }
 
@@ -48,8 +49,8 @@ pub enum Verdict {
     },
 }
 
-/// Decides what to do after an attempt. `unknown` says why the outcome of an earlier attempt is unknown, if there was one. Nodes
-/// never answer with a redirect of HTTP, but with `not_leader`.
+/// Decides what to do after an attempt. `unknown` says why the outcome of an earlier attempt is unknown, if
+/// there was one. Nodes never answer with a redirect of HTTP, but with `not_leader`.
 pub fn judge(result: Result<Answer, HttpError>, repeat: Repeat, unknown: Option<&str>) -> Verdict {
     judge_sent(result, Sent::write(repeat != Repeat::OnlyIfNotDone, unknown.is_some()), unknown)
 }
@@ -80,8 +81,8 @@ pub(crate) fn judge_sent(result: Result<Answer, HttpError>, sent: Sent, unknown:
     }
 }
 
-/// The error in an answer, and what has become of the request. If no node has sent the answer, a proxy may have done so after
-/// it had passed the request on.
+/// The error in an answer, and what has become of the request. If no node has sent the answer, a proxy may
+/// have done so after it had passed the request on.
 fn error_in(answer: &Answer) -> (Effect, ErrorBody) {
     let Ok(body) = serde_json::from_slice::<ErrorBody>(&answer.body) else {
         return (Effect::Unknown, without_code(format!("the answer is {} without our JSON", answer.status)));

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::Call;
 
-/// A node that does not lead passes a request on to the leader. An application may answer `not_leader` instead if the request
-/// has this header. This client always sets it, because it finds the leader itself.
+/// A node that does not lead passes a request on to the leader. An application may answer `not_leader`
+/// instead if the request has this header. This client always sets it, because it finds the leader itself.
 pub const LEADER_ONLY_HEADER: &str = "openraft-leader-only";
-/// The name of [`LEADER_ONLY_HEADER`] in release 0.2.0. The client sets it too, for applications that know only this one.
+/// The name of [`LEADER_ONLY_HEADER`] in release 0.2.0. The client sets it too, for applications that know
+/// only this one.
 #[deprecated(note = "use `LEADER_ONLY_HEADER`")]
 pub const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 /// The status of a node.
@@ -41,8 +42,8 @@ pub(crate) fn leader_only(call: Call) -> Call {
     call.header(LEADER_ONLY_HEADER, "1").header(NO_FORWARD_HEADER, "1")
 }
 
-/// The kind of an error: a [`Code`] of the library, or one that the routes of an application may answer with. Programs decide by
-/// this; the message is for people.
+/// The kind of an error: a [`Code`] of the library, or one that the routes of an application may answer with.
+/// Programs decide by this; the message is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {

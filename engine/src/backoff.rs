@@ -7,7 +7,8 @@ const DOUBLINGS_MAX: u32 = 20;
 
 /// Exponential backoff: pauses that double from a shortest to a longest one.
 ///
-/// It only computes. The caller waits, and shortens the pause by a random part if many callers may fail together.
+/// It only computes. The caller waits, and shortens the pause by a random part if many callers may fail
+/// together.
 ///
 /// ```
 /// use std::time::Duration;

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of a cluster: a number that says which additions of newer releases all members understand. It is a part
-/// of the [`Membership`](crate::Membership), and so of the log and of every snapshot.
+/// The version of a cluster: a number that says which additions of newer releases all members understand. It
+/// is a part of the [`Membership`](crate::Membership), and so of the log and of every snapshot.
 ///
-/// A release may add a kind of message, a kind of entry, a field or a file format. It takes the next number for this
-/// addition, and uses it only in clusters that have reached that number. Until an operator raises the version, the
-/// nodes write and send only what the release before understands, so each node can go back to that release. A number is
-/// never used for a second meaning.
+/// A release may add a kind of message, a kind of entry, a field or a file format. It takes the next number
+/// for this addition, and uses it only in clusters that have reached that number. Until an operator raises
+/// the version, the nodes write and send only what the release before understands, so each node can go back
+/// to that release. A number is never used for a second meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterVersion(pub u16);
 

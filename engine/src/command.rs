@@ -1,10 +1,11 @@
 //! What the engine orders: plain data, which the driver carries out.
 //!
-//! Commands run on lanes: the log (`SaveVote`, `AppendInputEntries`, `AppendOwnEntry`, `TruncateLog`, `PurgeLog`,
-//! `SaveCommitted`), the state machine (`LeaderCommit`, `FollowerCommit`, `BuildSnapshot`, `InstallSnapshot`), and one
-//! lane for each peer. The driver submits the commands of a lane in the order in which the engine emitted them.
-//! Different lanes do not wait for each other. The driver never has to delay a command: if one depends on the result of
-//! another lane, the engine emits it only after the driver has reported that result.
+//! Commands run on lanes: the log (`SaveVote`, `AppendInputEntries`, `AppendOwnEntry`, `TruncateLog`,
+//! `PurgeLog`, `SaveCommitted`), the state machine (`LeaderCommit`, `FollowerCommit`, `BuildSnapshot`,
+//! `InstallSnapshot`), and one lane for each peer. The driver submits the commands of a lane in the order in
+//! which the engine emitted them. Different lanes do not wait for each other. The driver never has to delay a
+//! command: if one depends on the result of another lane, the engine emits it only after the driver has
+//! reported that result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::{
 pub enum Command<NID: NodeId, N: Node> {
     /// Log lane: save the vote as write `io`.
     SaveVote {
-        /// The write's number; report it with [`Engine::handle_log_flushed`](crate::Engine::handle_log_flushed).
+        /// The write's number; report it with
+        /// [`Engine::handle_log_flushed`](crate::Engine::handle_log_flushed).
         io: u64,
         /// The vote to save.
         vote: Vote<NID>,
@@ -31,8 +33,9 @@ pub enum Command<NID: NodeId, N: Node> {
         /// [`SavedVote`](crate::SavedVote).
         promise_cap: Duration,
     },
-    /// Log lane: append the entries from `first` to `last` as write `io`. The driver has them: they were just proposed,
-    /// or came with the append just handled. They become part of the log in memory at once, before they are durable.
+    /// Log lane: append the entries from `first` to `last` as write `io`. The driver has them: they were just
+    /// proposed, or came with the append just handled. They become part of the log in memory at once, before
+    /// they are durable.
     AppendInputEntries {
         /// The write's number.
         io: u64,
@@ -64,7 +67,8 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The last entry to drop. If the log does not have this entry, drop the whole log.
         upto: LogId<NID>,
     },
-    /// Log lane: save what is committed, so that the next start takes less time. The driver does not report this write.
+    /// Log lane: save what is committed, so that the next start takes less time. The driver does not report
+    /// this write.
     SaveCommitted {
         /// The last entry that is committed, and durable here.
         committed: LogId<NID>,
@@ -76,16 +80,16 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The last entry.
         upto: LogId<NID>,
     },
-    /// State machine lane: apply these entries, and answer the writes that wait for them: this node may have proposed
-    /// them when it led.
+    /// State machine lane: apply these entries, and answer the writes that wait for them: this node may have
+    /// proposed them when it led.
     FollowerCommit {
         /// The first index.
         since: u64,
         /// The last entry.
         upto: LogId<NID>,
     },
-    /// State machine lane: build a snapshot of the state as it is after the lane's earlier commands. Report it with
-    /// [`Engine::handle_snapshot_built`](crate::Engine::handle_snapshot_built).
+    /// State machine lane: build a snapshot of the state as it is after the lane's earlier commands. Report
+    /// it with [`Engine::handle_snapshot_built`](crate::Engine::handle_snapshot_built).
     BuildSnapshot,
     /// State machine lane: install the snapshot that was received. Report it with
     /// [`Engine::handle_snapshot_installed`](crate::Engine::handle_snapshot_installed).
@@ -140,8 +144,9 @@ pub enum Command<NID: NodeId, N: Node> {
         /// The answer.
         reply: Reply<NID>,
     },
-    /// This node no longer leads: the next leader decides about every write that was proposed here at index `since` or later.
-    /// Answer that the outcome is unknown, at once or if nothing is applied at its index for some time.
+    /// This node no longer leads: the next leader decides about every write that was proposed here at index
+    /// `since` or later. Answer that the outcome is unknown, at once or if nothing is applied at its index
+    /// for some time.
     AbandonWrites {
         /// The first index that is not known to be committed.
         since: u64,
@@ -149,7 +154,8 @@ pub enum Command<NID: NodeId, N: Node> {
 }
 
 impl<NID: NodeId, N: Node> Command<NID, N> {
-    /// The number of the log write that this command orders; `None` if it orders no write, or one that is not reported.
+    /// The number of the log write that this command orders; `None` if it orders no write, or one that is not
+    /// reported.
     pub fn io(&self) -> Option<u64> {
         match self {
             Command::SaveVote { io, .. }
@@ -198,11 +204,11 @@ pub enum Reply<NID: NodeId> {
     TimeoutNow(TimeoutNowReply<NID>),
     /// To [`Engine::change_membership`](crate::Engine::change_membership),
     /// [`Engine::force_membership_change`](crate::Engine::force_membership_change) and
-    /// [`Engine::raise_version`](crate::Engine::raise_version): the committed entry that states the membership in which
-    /// the change has ended; or why nothing was changed, or why the outcome is not known.
+    /// [`Engine::raise_version`](crate::Engine::raise_version): the committed entry that states the
+    /// membership in which the change has ended; or why nothing was changed, or why the outcome is not known.
     Membership(Result<LogId<NID>, ChangeRefused<NID>>),
-    /// To [`Engine::transfer_leader`](crate::Engine::transfer_leader): `Ok` when this node no longer leads, or why
-    /// leadership was not handed over.
+    /// To [`Engine::transfer_leader`](crate::Engine::transfer_leader): `Ok` when this node no longer leads,
+    /// or why leadership was not handed over.
     Transfer(Result<(), TransferRefused<NID>>),
     /// To [`Engine::handle_append`](crate::Engine::handle_append).
     Append(AppendReply<NID>),
@@ -210,10 +216,11 @@ pub enum Reply<NID: NodeId> {
     Snapshot(SnapshotReply<NID>),
     /// To [`Engine::initialize`](crate::Engine::initialize): `Ok` when the initial membership is durable.
     Initialize(Result<(), InitializeError<NID>>),
-    /// To [`Engine::read_index`](crate::Engine::read_index) and [`Engine::read_lease`](crate::Engine::read_lease): the
-    /// state machine has applied everything up to this entry, and so everything that was committed when the read came.
-    /// Or to [`Engine::await_applied`](crate::Engine::await_applied): the state machine has applied the entry that was
-    /// asked for.
+    /// To [`Engine::read_index`](crate::Engine::read_index) and
+    /// [`Engine::read_lease`](crate::Engine::read_lease): the state machine has applied everything up to this
+    /// entry, and so everything that was committed when the read came. Or to
+    /// [`Engine::await_applied`](crate::Engine::await_applied): the state machine has applied the entry that
+    /// was asked for.
     Read(Result<LogId<NID>, ReadRefused<NID>>),
     /// To [`Engine::handle_read_index`](crate::Engine::handle_read_index).
     ReadIndex(ReadIndexReply<NID>),
@@ -243,7 +250,8 @@ pub enum InitializeError<NID: NodeId> {
     Invalid(String),
 }
 
-/// Why a membership was not changed. Except for [`LeadershipLost`](ChangeRefused::LeadershipLost), no change has begun.
+/// Why a membership was not changed. Except for [`LeadershipLost`](ChangeRefused::LeadershipLost), no change
+/// has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(bound = "")]
 #[non_exhaustive]
@@ -260,8 +268,8 @@ pub enum ChangeRefused<NID: NodeId> {
         /// The node that leadership is being handed to.
         to: NID,
     },
-    /// This leadership has just begun: its first entry is not committed yet (Ongaro, "bug in single-server membership
-    /// changes", 2015).
+    /// This leadership has just begun: its first entry is not committed yet (Ongaro, "bug in single-server
+    /// membership changes", 2015).
     #[error("this leadership has just begun; ask again when its first entry is committed")]
     NotReady,
     /// Another change is under way.
@@ -305,8 +313,8 @@ pub enum ChangeRefused<NID: NodeId> {
         /// Whether it answers.
         reachable: bool,
     },
-    /// Voters do not answer, and without them the changed cluster could commit nothing: no write, and no other change
-    /// either.
+    /// Voters do not answer, and without them the changed cluster could commit nothing: no write, and no
+    /// other change either.
     #[error(
         "the voters {} do not answer, and after this change the service would stop without them: start them, or remove them \
          from the cluster first; if you insist on the change, ask for it with force", list(.silent)
@@ -324,18 +332,18 @@ pub enum ChangeRefused<NID: NodeId> {
         /// The version that was asked for.
         to: ClusterVersion,
     },
-    /// Not all members have shown that they understand the version, and the version of the cluster never exceeds what a
-    /// member understands.
+    /// Not all members have shown that they understand the version, and the version of the cluster never
+    /// exceeds what a member understands.
     #[error("the cluster is not raised to version {to}: {}", who_is_behind(.behind))]
     MembersBehind {
         /// The version that was asked for.
         to: ClusterVersion,
-        /// These members, with the newest version that each has shown to understand; `None` if it has shown none, or
-        /// does not answer.
+        /// These members, with the newest version that each has shown to understand; `None` if it has shown
+        /// none, or does not answer.
         behind: BTreeMap<NID, Option<ClusterVersion>>,
     },
-    /// This node lost its leadership while the change was under way. The next leader finishes the change if its log has
-    /// the entry with which the change began. Otherwise nothing was changed.
+    /// This node lost its leadership while the change was under way. The next leader finishes the change if
+    /// its log has the entry with which the change began. Otherwise nothing was changed.
     #[error("leadership was lost after the change had begun; its outcome is unknown: check the membership")]
     LeadershipLost,
     /// The change needs a later version of the cluster.
@@ -400,8 +408,8 @@ pub enum TransferRefused<NID: NodeId> {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
-    /// The node that was asked for is not another voter, or does not answer. If none was asked for: no other voter
-    /// answers.
+    /// The node that was asked for is not another voter, or does not answer. If none was asked for: no other
+    /// voter answers.
     #[error("there is no such voter besides this node that answers")]
     NoTarget,
     /// Another transfer is under way.

@@ -12,71 +12,78 @@ const ELECTION_PRIORITY_MAX: u8 = 3;
 pub struct EngineConfig<NID> {
     /// This node, and the store that it runs on.
     pub replica: Replica<NID>,
-    /// How often a leader sends heartbeats. Default 100 ms. A shorter interval costs more messages. If it is more than
-    /// a third of `election_timeout_min`, followers may campaign because a single message was lost.
+    /// How often a leader sends heartbeats. Default 100 ms. A shorter interval costs more messages. If it is
+    /// more than a third of `election_timeout_min`, followers may campaign because a single message was lost.
     pub heartbeat_interval: Duration,
     /// The shortest time without a leader after which a node campaigns. Default 500 ms.
     pub election_timeout_min: Duration,
-    /// The longest such time. Default 1 s. Before each campaign, a node draws its timeout at random between the two
-    /// (paper, 5.2).
+    /// The longest such time. Default 1 s. Before each campaign, a node draws its timeout at random between
+    /// the two (paper, 5.2).
     pub election_timeout_max: Duration,
-    /// Whether a node asks the others if it would win before it campaigns (pre-vote, thesis 9.6). Default true: so a
-    /// node that was cut off comes back without causing an election. Nodes with and without pre-vote work together.
+    /// Whether a node asks the others if it would win before it campaigns (pre-vote, thesis 9.6). Default
+    /// true: so a node that was cut off comes back without causing an election. Nodes with and without
+    /// pre-vote work together.
     pub pre_vote: bool,
-    /// How willing this node is to lead, from 0 to 3. Default 3. After its leader is lost, a node with a priority below
-    /// 3 waits longer before its first campaign: by the difference of the two election timeouts for each step below 3.
-    /// So if several nodes have equally complete logs, one with the highest priority usually becomes leader.
+    /// How willing this node is to lead, from 0 to 3. Default 3. After its leader is lost, a node with a
+    /// priority below 3 waits longer before its first campaign: by the difference of the two election
+    /// timeouts for each step below 3. So if several nodes have equally complete logs, one with the highest
+    /// priority usually becomes leader.
     ///
-    /// Priority has no other effect. Later campaigns are not delayed, so a node with a low priority still leads if no
-    /// other node can. A leader with a low priority stays leader until its leadership is handed over.
+    /// Priority has no other effect. Later campaigns are not delayed, so a node with a low priority still
+    /// leads if no other node can. A leader with a low priority stays leader until its leadership is handed
+    /// over.
     pub election_priority: u8,
-    /// How long commit, the node's disk or its state machine may make no progress while work is waiting. After that, a
-    /// leader steps down. A node whose disk or state machine has made no progress for this long does not campaign.
-    /// Default 10 s. `None`: there is no limit. Must be more than `election_timeout_max`. If a slow disk sometimes
-    /// pauses for longer, it causes elections. A leader that is elected again, while nothing is committed, waits for
-    /// commit twice as long each time, up to 64 times as long.
+    /// How long commit, the node's disk or its state machine may make no progress while work is waiting.
+    /// After that, a leader steps down. A node whose disk or state machine has made no progress for this long
+    /// does not campaign. Default 10 s. `None`: there is no limit. Must be more than `election_timeout_max`.
+    /// If a slow disk sometimes pauses for longer, it causes elections. A leader that is elected again, while
+    /// nothing is committed, waits for commit twice as long each time, up to 64 times as long.
     pub stall_timeout: Option<Duration>,
-    /// Whether [`read_lease`](crate::Engine::read_lease) may serve reads without a round of messages, because the
-    /// followers have promised not to elect another leader. Default false, because this relies on clocks. If a machine
-    /// is suspended, or a virtual machine is moved, its monotonic clock may stop for that time. A leader that then
-    /// continues would count on promises that have ended, and its reads could miss another leader's writes.
+    /// Whether [`read_lease`](crate::Engine::read_lease) may serve reads without a round of messages, because
+    /// the followers have promised not to elect another leader. Default false, because this relies on clocks.
+    /// If a machine is suspended, or a virtual machine is moved, its monotonic clock may stop for that time.
+    /// A leader that then continues would count on promises that have ended, and its reads could miss another
+    /// leader's writes.
     pub lease_reads: bool,
-    /// By how much the rates of two nodes' clocks may differ, in millionths. Default 50,000, which is 5 %: working
-    /// clocks differ far less. A greater value makes the lease shorter.
+    /// By how much the rates of two nodes' clocks may differ, in millionths. Default 50,000, which is 5 %:
+    /// working clocks differ far less. A greater value makes the lease shorter.
     pub clock_drift_ppm: u32,
-    /// The seed of the random election timeouts. It must differ between the nodes of a cluster, or they campaign at the
-    /// same time.
+    /// The seed of the random election timeouts. It must differ between the nodes of a cluster, or they
+    /// campaign at the same time.
     pub seed: u64,
-    /// Build a snapshot when this many entries were applied since the last one. `None`, the default: their number does
-    /// not matter. This policy and the next two are independent. Without any of them, a snapshot is built only on
-    /// request.
+    /// Build a snapshot when this many entries were applied since the last one. `None`, the default: their
+    /// number does not matter. This policy and the next two are independent. Without any of them, a snapshot
+    /// is built only on request.
     pub snapshot_every_entries: Option<u64>,
-    /// Build a snapshot when entries of about this many bytes were applied since the last one. `None`, the default:
-    /// their size does not matter.
+    /// Build a snapshot when entries of about this many bytes were applied since the last one. `None`, the
+    /// default: their size does not matter.
     pub snapshot_every_bytes: Option<u64>,
-    /// Build a snapshot this long after the first entry that was applied since the last one. So an idle node builds
-    /// none. `None`, the default: the time does not matter.
+    /// Build a snapshot this long after the first entry that was applied since the last one. So an idle node
+    /// builds none. `None`, the default: the time does not matter.
     pub snapshot_interval: Option<Duration>,
-    /// How many of the entries that the snapshot covers stay in the log, for followers that are a little behind.
-    /// Default 5,000.
+    /// How many of the entries that the snapshot covers stay in the log, for followers that are a little
+    /// behind. Default 5,000.
     pub snapshot_keep_entries: u64,
-    /// The greatest total size of these entries, in bytes. If they are larger, fewer of them stay. Default 16 MiB.
+    /// The greatest total size of these entries, in bytes. If they are larger, fewer of them stay. Default 16
+    /// MiB.
     pub snapshot_keep_bytes: u64,
-    /// How long the leader still replicates to a removed node that does not acknowledge its removal. This is how the
-    /// node learns of it. Default 10 s.
+    /// How long the leader still replicates to a removed node that does not acknowledge its removal. This is
+    /// how the node learns of it. Default 10 s.
     pub removed_node_timeout: Duration,
-    /// How many bytes of the log, about, are kept for a follower that still needs them, in addition to the entries that
-    /// are kept anyway. Nothing is kept for a follower that needs more: it gets the snapshot instead. Default 1 GiB.
+    /// How many bytes of the log, about, are kept for a follower that still needs them, in addition to the
+    /// entries that are kept anyway. Nothing is kept for a follower that needs more: it gets the snapshot
+    /// instead. Default 1 GiB.
     pub purge_pin_bytes: u64,
-    /// The log keeps no entries for a follower that has not answered for this long. Default 10 min. A new leader counts
-    /// from the start of its leadership, because it does not know when the follower answered last.
+    /// The log keeps no entries for a follower that has not answered for this long. Default 10 min. A new
+    /// leader counts from the start of its leadership, because it does not know when the follower answered
+    /// last.
     pub purge_pin_absence: Duration,
-    /// How many bytes of entries, about, the engine orders to be applied before the state machine has applied the
-    /// earlier ones. A single entry may be larger. Default 16 MiB. With less, other orders to the state machine, such
-    /// as to install a snapshot, wait for a shorter time.
+    /// How many bytes of entries, about, the engine orders to be applied before the state machine has applied
+    /// the earlier ones. A single entry may be larger. Default 16 MiB. With less, other orders to the state
+    /// machine, such as to install a snapshot, wait for a shorter time.
     pub max_unapplied_bytes: u64,
-    /// How many reads may wait at the same time, for a quorum's confirmation or for the state machine. More are
-    /// refused. Default 65,536.
+    /// How many reads may wait at the same time, for a quorum's confirmation or for the state machine. More
+    /// are refused. Default 65,536.
     pub max_waiting_reads: usize,
 }
 
@@ -107,7 +114,8 @@ impl<NID> EngineConfig<NID> {
         }
     }
 
-    /// How much longer than its election timeout this node waits before its first campaign after a leader was lost.
+    /// How much longer than its election timeout this node waits before its first campaign after a leader was
+    /// lost.
     pub(crate) fn reluctance(&self) -> Duration {
         let window = self.election_timeout_max.saturating_sub(self.election_timeout_min);
         window.saturating_mul(u32::from(ELECTION_PRIORITY_MAX.saturating_sub(self.election_priority)))
@@ -187,7 +195,8 @@ pub enum ConfigError {
         /// The drift given.
         ppm: u32,
     },
-    /// The longest election timeout is not greater than the shortest one, so all nodes would campaign at the same time.
+    /// The longest election timeout is not greater than the shortest one, so all nodes would campaign at the
+    /// same time.
     #[error(
         "the election timeouts are {} to {}: the longest must be greater than the shortest, usually twice as long",
         HumanTime(*min), HumanTime(*max)

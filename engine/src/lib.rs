@@ -1,26 +1,28 @@
 //! The Raft protocol as a value: its methods only compute, and say as [`Command`]s what must be done.
 //!
-//! It has no clock, no runtime, no I/O and no random numbers of its own: time and seed are arguments. The rest of this
-//! library is built on it, and it can be used alone: [`guide::driving`] explains how, and [`guide::example`] is a whole
-//! cluster on one page.
+//! It has no clock, no runtime, no I/O and no random numbers of its own: time and seed are arguments. The
+//! rest of this library is built on it, and it can be used alone: [`guide::driving`] explains how, and
+//! [`guide::example`] is a whole cluster on one page.
 //!
 //! # Layout
 //!
-//! - [`Engine`]: the protocol of one node. [`EngineConfig`]: its settings. [`RestartState`]: what it needs from the
-//!   store when it starts.
-//! - [`Command`], [`Reply`]: what the engine orders, and how it answers calls; all of them in [`guide::commands`].
-//! - Messages: [`VoteRequest`], [`HeartbeatRequest`], [`AppendHeader`], [`SnapshotHeader`], [`TimeoutNowRequest`],
-//!   [`ReadIndexRequest`] and their replies; all of them in [`guide::messages`].
-//! - [`Sender`]: what a leader sends to one follower, and what the answers mean. [`Progress`]: its flow control.
+//! - [`Engine`]: the protocol of one node. [`EngineConfig`]: its settings. [`RestartState`]: what it needs
+//!   from the store when it starts.
+//! - [`Command`], [`Reply`]: what the engine orders, and how it answers calls; all of them in
+//!   [`guide::commands`].
+//! - Messages: [`VoteRequest`], [`HeartbeatRequest`], [`AppendHeader`], [`SnapshotHeader`],
+//!   [`TimeoutNowRequest`], [`ReadIndexRequest`] and their replies; all of them in [`guide::messages`].
+//! - [`Sender`]: what a leader sends to one follower, and what the answers mean. [`Progress`]: its flow
+//!   control.
 //!   [`ReplicationReport`]: what it tells the engine. [`Backoff`]: the pauses between attempts, here and in the rest of
 //!   the library.
 //! - [`MembershipChange`]: what can be changed. One change can lead from any set of voters to any other.
 //! - [`ClusterVersion`]: which additions of newer releases the members may use.
-//! - [`Vote`], [`LogId`], [`LogIds`], [`Membership`], [`Timestamp`]: the values that the engine computes with. [`quorum`]: how it
-//!   counts votes and acknowledgements.
+//! - [`Vote`], [`LogId`], [`LogIds`], [`Membership`], [`Timestamp`]: the values that the engine computes
+//!   with. [`quorum`]: how it counts votes and acknowledgements.
 //!
-//! Sources: D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended Version)" (the
-//! paper); D. Ongaro, "Consensus: Bridging Theory and Practice" (the thesis).
+//! Sources: D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended
+//! Version)" (the paper); D. Ongaro, "Consensus: Bridging Theory and Practice" (the thesis).
 
 mod backoff;
 mod cluster_version;

@@ -4,18 +4,19 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The leader that proposed an entry. The initial membership at index 0 was proposed by no leader: its leader id is
-/// `(0, NodeId::default())`.
+/// The leader that proposed an entry. The initial membership at index 0 was proposed by no leader: its leader
+/// id is `(0, NodeId::default())`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaderId<NID> {
     /// The term the leader was elected in.
     pub term: u64,
-    /// The leader. A term has at most one leader, so the term alone decides the order of the entries in one log.
+    /// The leader. A term has at most one leader, so the term alone decides the order of the entries in one
+    /// log.
     pub node_id: NID,
 }
 
-/// The index of an entry, and the leader that proposed it. Log ids are ordered by leader id, then by index. In this
-/// order, a voter compares the candidate's log with its own (paper, 5.4.1).
+/// The index of an entry, and the leader that proposed it. Log ids are ordered by leader id, then by index.
+/// In this order, a voter compares the candidate's log with its own (paper, 5.4.1).
 ///
 /// `Option<LogId>::None` means "before the first entry".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -60,8 +61,8 @@ impl<NID> LogIdOptionExt for Option<LogId<NID>> {
     }
 
     fn next_index(&self) -> u64 {
-        // A peer may send any index, also the greatest number, which has no successor. The engine accepts no entry with
-        // such an index (`NUMBER_MAX`).
+        // A peer may send any index, also the greatest number, which has no successor. The engine accepts no
+        // entry with such an index (`NUMBER_MAX`).
         self.as_ref().map_or(0, |id| id.index.saturating_add(1))
     }
 }

@@ -4,8 +4,8 @@ use smallvec::SmallVec;
 
 use crate::{LogId, LogIdOptionExt, NodeId};
 
-/// The log ids of a log, without its entries: where the log begins and ends, and where the entries of each leader
-/// begin.
+/// The log ids of a log, without its entries: where the log begins and ends, and where the entries of each
+/// leader begin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct LogIds<NID> {
@@ -16,8 +16,8 @@ pub struct LogIds<NID> {
 }
 
 impl<NID: NodeId> LogIds<NID> {
-    /// The log that follows the entry `purged` and ends with `last`, which is `purged` if the log is empty. `starts` has the
-    /// first log id of each leader after `purged`, in ascending order.
+    /// The log that follows the entry `purged` and ends with `last`, which is `purged` if the log is empty.
+    /// `starts` has the first log id of each leader after `purged`, in ascending order.
     pub fn new(purged: Option<LogId<NID>>, starts: Vec<LogId<NID>>, last: Option<LogId<NID>>) -> Self {
         Self { purged, starts: starts.as_slice().into(), last }
     }
@@ -64,9 +64,10 @@ impl<NID: NodeId> LogIds<NID> {
         self.purged.is_some_and(|purged| log_id.index < purged.index && log_id.leader_id <= purged.leader_id)
     }
 
-    /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a gap.
-    /// Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3). Only the log id
-    /// of the last purged one is still known, so the others count if they [can come before it](Self::may_have_purged).
+    /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a
+    /// gap. Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3).
+    /// Only the log id of the last purged one is still known, so the others count if they [can come before
+    /// it](Self::may_have_purged).
     pub(crate) fn matching(&self, first: LogId<NID>, count: u64) -> u64 {
         let end = first.index.saturating_add(count);
         let skipped = self.purged.index().filter(|_| self.may_have_purged(&first));
@@ -127,9 +128,9 @@ impl<NID: NodeId> LogIds<NID> {
         self.purged = Some(upto);
     }
 
-    /// Where a leader should probe next if its entry `prev` does not match this log: the last entry here that is not
-    /// after `prev.index` and whose leader id is not greater than that of `prev`. Each step of the search skips all
-    /// entries of one leader.
+    /// Where a leader should probe next if its entry `prev` does not match this log: the last entry here that
+    /// is not after `prev.index` and whose leader id is not greater than that of `prev`. Each step of the
+    /// search skips all entries of one leader.
     pub(crate) fn conflict_hint(&self, prev: LogId<NID>) -> Option<LogId<NID>> {
         let mut index = prev.index.min(self.last?.index);
         loop {
@@ -218,8 +219,8 @@ mod tests {
                 }
                 prop_assert_eq!(log.last(), all.last().copied());
                 prop_assert_eq!(log.purged(), begin.checked_sub(1).map(|i| all[i]));
-                // Equal logs must be equal values, whatever operations led to them: the exhaustive search compares
-                // states.
+                // Equal logs must be equal values, whatever operations led to them: the exhaustive search
+                // compares states.
                 let mut starts: Vec<LogId<u64>> = all[begin..].to_vec();
                 starts.dedup_by_key(|log_id| log_id.leader_id);
                 let plain = LogIds::new(begin.checked_sub(1).map(|i| all[i]), starts, all.last().copied());

@@ -1,8 +1,9 @@
 //! `LogLane`: the numbers of the log's writes, and how much of the log each write makes durable.
 //!
-//! Completions are positions: the store only reports that all writes up to number n are durable. For every write under
-//! way, the lane remembers where the log ends when this write is durable. A truncation lowers this end for the writes
-//! before it, so a late completion never confirms entries that were overwritten meanwhile.
+//! Completions are positions: the store only reports that all writes up to number n are durable. For every
+//! write under way, the lane remembers where the log ends when this write is durable. A truncation lowers
+//! this end for the writes before it, so a late completion never confirms entries that were overwritten
+//! meanwhile.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,8 @@ use std::collections::VecDeque;
 pub(crate) struct LogLane {
     submitted: u64,
     flushed: u64,
-    /// For each write under way, the oldest first: all entries before this index are durable when the write is.
+    /// For each write under way, the oldest first: all entries before this index are durable when the write
+    /// is.
     pending: VecDeque<u64>,
     /// All entries before this index are known to be durable.
     durable: u64,
@@ -23,15 +25,16 @@ impl LogLane {
         Self { durable, ..Self::default() }
     }
 
-    /// Returns the number of a new write. `end` is the index after the log's last entry when the write is done; a write
-    /// that adds no entries does not change it.
+    /// Returns the number of a new write. `end` is the index after the log's last entry when the write is
+    /// done; a write that adds no entries does not change it.
     pub(crate) fn submit(&mut self, end: u64) -> u64 {
         self.submitted += 1;
         self.pending.push_back(end);
         self.submitted
     }
 
-    /// The log was truncated and now ends before index `since`. No write under way makes more than that durable.
+    /// The log was truncated and now ends before index `since`. No write under way makes more than that
+    /// durable.
     pub(crate) fn truncate(&mut self, since: u64) {
         self.durable = self.durable.min(since);
         for end in &mut self.pending {

@@ -1,8 +1,8 @@
 //! `LogSizes`: the approximate size in bytes of any range of the log, with a bounded amount of memory.
 //!
-//! The engine never sees a payload. But it must know when enough was written for a snapshot, and how large the log gets
-//! if a purge waits for a follower. So it gets the size of every append. It keeps the sum of all sizes at a few
-//! indexes, and interpolates between them.
+//! The engine never sees a payload. But it must know when enough was written for a snapshot, and how large
+//! the log gets if a purge waits for a follower. So it gets the size of every append. It keeps the sum of all
+//! sizes at a few indexes, and interpolates between them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,14 +10,15 @@ use std::ops::Range;
 /// How many sums are kept at most.
 const SUMS_MAX: usize = 256;
 
-/// Two neighbouring sums become one if their entries together are at most this part of the log's size: a 64th.
+/// Two neighbouring sums become one if their entries together are at most this part of the log's size: a
+/// 64th.
 const FINENESS: u64 = 64;
 
 /// The approximate sizes of the log's entries.
 ///
-/// At each end of a range, the size may be wrong by the entries between two neighbouring sums. These are the entries of
-/// one append, or a 64th of the greatest size that the log has had. Each truncation between two sums can add an error
-/// of the same size.
+/// At each end of a range, the size may be wrong by the entries between two neighbouring sums. These are the
+/// entries of one append, or a 64th of the greatest size that the log has had. Each truncation between two
+/// sums can add an error of the same size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSizes {
     /// The sum at the first index of the log.
@@ -26,8 +27,8 @@ pub(crate) struct LogSizes {
     sums: VecDeque<Sum>,
 }
 
-/// The total size of the entries before an index, counted from some earlier entry. Only differences between sums
-/// matter.
+/// The total size of the entries before an index, counted from some earlier entry. Only differences between
+/// sums matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     index: u64,
@@ -115,8 +116,8 @@ impl LogSizes {
         }
     }
 
-    /// Finds the longest end of `range` whose size is at most `bytes`, and returns its first index. If the last entry
-    /// alone is larger, returns the end of `range`.
+    /// Finds the longest end of `range` whose size is at most `bytes`, and returns its first index. If the
+    /// last entry alone is larger, returns the end of `range`.
     pub(crate) fn last_bytes(&self, range: Range<u64>, bytes: u64) -> u64 {
         let (mut low, mut high) = (range.start.min(range.end), range.end);
         if self.total() <= bytes {
@@ -134,14 +135,14 @@ impl LogSizes {
         self.before(range.end).saturating_sub(self.before(range.start))
     }
 
-    /// Whether those entries of `range` that the log has have a size of at least `bytes`, about. Every applied batch
-    /// asks this, mostly about a log that is smaller as a whole.
+    /// Whether those entries of `range` that the log has have a size of at least `bytes`, about. Every
+    /// applied batch asks this, mostly about a log that is smaller as a whole.
     pub(crate) fn reaches(&self, range: Range<u64>, bytes: u64) -> bool {
         self.total() >= bytes && self.weight(range) >= bytes
     }
 
-    /// The index before which the entries from `from` on have a total size of at most `bytes`, about. `None` if all of
-    /// them together are no larger.
+    /// The index before which the entries from `from` on have a total size of at most `bytes`, about. `None`
+    /// if all of them together are no larger.
     pub(crate) fn fitting(&self, from: u64, bytes: u64) -> Option<u64> {
         if self.total() <= bytes {
             return None;

@@ -1,4 +1,5 @@
-//! `Membership`: the nodes of a cluster, the voters among them, and which nodes remain after an unfinished change.
+//! `Membership`: the nodes of a cluster, the voters among them, and which nodes remain after an unfinished
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,8 +15,8 @@ use crate::{ClusterVersion, LeaderId, LogId, Replica, StoreId};
 pub struct Member<NID, N> {
     /// The only store whose votes and acknowledgements count for this node.
     pub store_id: StoreId,
-    /// The entry that admitted this store. If two stores claim to be this node, the one that was admitted later is
-    /// right: the other was removed before.
+    /// The entry that admitted this store. If two stores claim to be this node, the one that was admitted
+    /// later is right: the other was removed before.
     pub admitted: LogId<NID>,
     /// Its address, and what else the application stores about it.
     pub node: N,
@@ -25,10 +26,11 @@ pub struct Member<NID, N> {
 
 /// The voter sets and the nodes of a cluster, as one log entry states them.
 ///
-/// Usually there is one voter set, and the membership is *uniform*. During a change there are two, and it is *joint*
-/// (thesis 4.3): then every decision needs a majority of both. A node that is in no voter set is a learner: it receives
-/// the log, but has no part in decisions. A membership is in force from the moment it is appended. It also states the
-/// [`ClusterVersion`], and whether the token is required. A change of the members changes neither.
+/// Usually there is one voter set, and the membership is *uniform*. During a change there are two, and it is
+/// *joint* (thesis 4.3): then every decision needs a majority of both. A node that is in no voter set is a
+/// learner: it receives the log, but has no part in decisions. A membership is in force from the moment it is
+/// appended. It also states the [`ClusterVersion`], and whether the token is required. A change of the
+/// members changes neither.
 ///
 /// Clones share the memory: in each group, several places keep the same membership.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -56,7 +58,8 @@ impl<NID: Ord + fmt::Debug, N: fmt::Debug> fmt::Debug for Membership<NID, N> {
 }
 
 impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
-    /// The uniform membership at index 0, in which every given node votes. This entry has admitted all of them.
+    /// The uniform membership at index 0, in which every given node votes. This entry has admitted all of
+    /// them.
     pub fn new_initial(nodes: impl IntoIterator<Item = (NID, StoreId, N)>) -> Self {
         let admitted = LogId { leader_id: LeaderId::default(), index: 0 };
         let (mut members, mut voters) = (BTreeMap::new(), BTreeSet::new());
@@ -70,8 +73,8 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// A membership of the given voter sets and nodes, for tests and for tools that rebuild one.
     ///
     /// # Errors
-    /// If one of these rules is broken: there are one or two voter sets, and none of them is empty; every voter and
-    /// every remaining node is one of `nodes`; every voter of the last set remains.
+    /// If one of these rules is broken: there are one or two voter sets, and none of them is empty; every
+    /// voter and every remaining node is one of `nodes`; every voter of the last set remains.
     pub fn try_new(
         voters: Vec<BTreeSet<NID>>,
         nodes: BTreeMap<NID, Member<NID, N>>,
@@ -98,15 +101,16 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.with_token_required(required)
     }
 
-    /// The same members, which demand the token from each other or do not. Without voters, or in a version before
-    /// [`ClusterVersion::TOKEN`], they do not.
+    /// The same members, which demand the token from each other or do not. Without voters, or in a version
+    /// before [`ClusterVersion::TOKEN`], they do not.
     pub fn with_token_required(mut self, required: bool) -> Self {
         let can_state_it = self.version() >= ClusterVersion::TOKEN && !self.is_empty();
         Arc::make_mut(&mut self.0).voters.requires_token = required && can_state_it;
         self
     }
 
-    /// The same members, with all that `other` states of the cluster: its version, and whether the token is required.
+    /// The same members, with all that `other` states of the cluster: its version, and whether the token is
+    /// required.
     pub fn with_settings_of(self, other: &Self) -> Self {
         self.with_version(other.version()).with_token_required(other.requires_token())
     }
@@ -117,8 +121,8 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         Self(Arc::new(Members { voters: voters.into(), nodes, remaining: BTreeSet::new() }))
     }
 
-    /// Checks the rules of [`try_new`](Self::try_new), and that this program knows the cluster's version. For values
-    /// that were received or read.
+    /// Checks the rules of [`try_new`](Self::try_new), and that this program knows the cluster's version. For
+    /// values that were received or read.
     ///
     /// # Errors
     /// The first rule that is broken.
@@ -246,8 +250,8 @@ pub enum InvalidMembership {
     LeavingVoter,
 }
 
-/// A membership, with the entry that states it. The default value is for a node that is in no cluster: it has no entry,
-/// and the membership is empty.
+/// A membership, with the entry that states it. The default value is for a node that is in no cluster: it has
+/// no entry, and the membership is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "NID: Serialize, N: Serialize",

@@ -1,5 +1,5 @@
-//! `MembershipChange`: the changes that a caller can ask for, and the memberships that carry them out: the one with
-//! which a change begins, and the one with which it ends.
+//! `MembershipChange`: the changes that a caller can ask for, and the memberships that carry them out: the
+//! one with which a change begins, and the one with which it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,23 +21,24 @@ pub struct NewNode<N> {
 
 /// A change of the membership. It takes effect completely or not at all.
 ///
-/// One change can lead from any set of voters to any other. While it is under way, the membership is joint (thesis
-/// 4.3): neither a majority of the old voters nor one of the new voters can decide alone.
+/// One change can lead from any set of voters to any other. While it is under way, the membership is joint
+/// (thesis 4.3): neither a majority of the old voters nor one of the new voters can decide alone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "NID: Serialize, N: Serialize",
     deserialize = "NID: Deserialize<'de> + Ord, N: Deserialize<'de>"
 ))]
 pub enum MembershipChange<NID: Ord, N> {
-    /// Add these nodes as learners. If one is a member already, with the same store, it gets the new address and the
-    /// new value of `promote`. If it is a member with another store, the change is refused: an earlier change must
-    /// remove the node first.
+    /// Add these nodes as learners. If one is a member already, with the same store, it gets the new address
+    /// and the new value of `promote`. If it is a member with another store, the change is refused: an
+    /// earlier change must remove the node first.
     AddLearners(BTreeMap<NID, NewNode<N>>),
     /// Make these members voters. They must have caught up.
     AddVoters(BTreeSet<NID>),
     /// Make these voters learners. They are not promoted again by themselves.
     RemoveVoters(BTreeSet<NID>),
-    /// Make exactly these members the voters. All other voters become learners. New voters must have caught up.
+    /// Make exactly these members the voters. All other voters become learners. New voters must have caught
+    /// up.
     ReplaceVoters(BTreeSet<NID>),
     /// Remove these nodes, voters or learners, from the cluster.
     RemoveNodes(BTreeSet<NID>),
@@ -49,8 +50,8 @@ pub enum MembershipChange<NID: Ord, N> {
     Batch(Vec<MembershipChange<NID, N>>),
 }
 
-/// A condition of a change: if it is not met, nothing is changed. So a caller can make sure that nothing else has
-/// happened since it looked (compare and set).
+/// A condition of a change: if it is not met, nothing is changed. So a caller can make sure that nothing else
+/// has happened since it looked (compare and set).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ChangePrecondition<NID> {
     /// The membership in force must be the one that this entry states.
@@ -110,8 +111,9 @@ where
     NID: Ord + Copy + Default + std::fmt::Display,
     N: Clone + Eq,
 {
-    /// The membership that the entry `log_id` must state to begin `change`. If the voters stay the same, this is
-    /// already the result of the change; otherwise it is the joint membership. `None` if there is nothing to change.
+    /// The membership that the entry `log_id` must state to begin `change`. If the voters stay the same, this
+    /// is already the result of the change; otherwise it is the joint membership. `None` if there is nothing
+    /// to change.
     ///
     /// # Errors
     /// If the change is not valid.
@@ -172,8 +174,8 @@ where
     NID: Ord + Copy + Default + std::fmt::Display,
     N: Clone + Eq,
 {
-    /// Applies one change to the result. `before` is the membership from which the whole change begins. A node that it
-    /// names must keep its store, even if a batch removes the node and adds it again.
+    /// Applies one change to the result. `before` is the membership from which the whole change begins. A
+    /// node that it names must keep its store, even if a batch removes the node and adds it again.
     fn apply(
         &mut self,
         change: &MembershipChange<NID, N>,
@@ -248,8 +250,8 @@ where
         }
     }
 
-    /// Sets the voters. A voter that becomes a learner must stay one, so its `promote` is cleared, which an earlier
-    /// change of the same batch may have set.
+    /// Sets the voters. A voter that becomes a learner must stay one, so its `promote` is cleared, which an
+    /// earlier change of the same batch may have set.
     fn set_voters(&mut self, voters: BTreeSet<NID>) {
         for id in self.voters.difference(&voters) {
             if let Some(member) = self.nodes.get_mut(id) {

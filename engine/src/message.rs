@@ -1,16 +1,18 @@
 //! The messages between nodes.
 //!
-//! Every message names the [`Replica`] that sent it. The receiver counts votes and acknowledgements only from stores
-//! that its own membership names.
+//! Every message names the [`Replica`] that sent it. The receiver counts votes and acknowledgements only from
+//! stores that its own membership names.
 //!
 //! All requests but [`ReadIndexRequest`] also state the log id of the entry that admitted the sender's store
-//! (`admitted`, see [`Member::admitted`](crate::Member::admitted)). The receiver's log may still name an earlier store
-//! of the sender. Then the receiver accepts the request only if the sender's store was admitted later.
+//! (`admitted`, see [`Member::admitted`](crate::Member::admitted)). The receiver's log may still name an
+//! earlier store of the sender. Then the receiver accepts the request only if the sender's store was admitted
+//! later.
 //!
-//! A leader's message names the store that it is meant for (`to`). So a node that is not in a cluster yet can tell that a
-//! cluster has admitted its store.
+//! A leader's message names the store that it is meant for (`to`). So a node that is not in a cluster yet can
+//! tell that a cluster has admitted its store.
 //!
-//! The entries of an append are not part of these types. The driver sends them with the header, in a type of its own.
+//! The entries of an append are not part of these types. The driver sends them with the header, in a type of
+//! its own.
 
 use std::time::Duration;
 
@@ -20,48 +22,50 @@ use crate::{LogId, Membership, NodeId, ReadRefused, Replica, StoreId, StoredMemb
 
 /// A candidate asks for a vote (paper, RequestVote).
 ///
-/// The candidate sends it only when its own vote, and every entry up to `last_log_id`, are durable there. A pre-vote
-/// does not wait for this.
+/// The candidate sends it only when its own vote, and every entry up to `last_log_id`, are durable there. A
+/// pre-vote does not wait for this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoteRequest<NID> {
     /// The candidate.
     pub from: Replica<NID>,
     /// The entry that admitted the candidate's store.
     pub admitted: Option<LogId<NID>>,
-    /// Whether this is a pre-vote (thesis 9.6): the sender only asks if it would get the vote. The receiver promises
-    /// nothing, and neither of them writes anything. This is a flag of the request, so that no network adapter can
-    /// leave pre-votes out.
+    /// Whether this is a pre-vote (thesis 9.6): the sender only asks if it would get the vote. The receiver
+    /// promises nothing, and neither of them writes anything. This is a flag of the request, so that no
+    /// network adapter can leave pre-votes out.
     pub pre_vote: bool,
     /// The vote that the candidate asks for, not committed.
     pub vote: Vote<NID>,
     /// The last entry of the candidate's log.
     pub last_log_id: Option<LogId<NID>>,
-    /// The vote of the leader that wants this campaign: it hands its leadership over to the candidate, or the candidate
-    /// itself led under this vote until now. A voter that follows exactly this vote is released from its promise to
-    /// that leader. `None` for any other campaign.
+    /// The vote of the leader that wants this campaign: it hands its leadership over to the candidate, or the
+    /// candidate itself led under this vote until now. A voter that follows exactly this vote is released
+    /// from its promise to that leader. `None` for any other campaign.
     pub deposes: Option<Vote<NID>>,
 }
 
-/// The answer to a [`VoteRequest`]. The voter sends a grant only when it is durable, but answers a pre-vote at once.
+/// The answer to a [`VoteRequest`]. The voter sends a grant only when it is durable, but answers a pre-vote
+/// at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoteReply<NID> {
     /// The voter.
     pub from: Replica<NID>,
     /// Whether this answers a pre-vote.
     pub pre_vote: bool,
-    /// The voter's own vote when it answered. If it has granted the request, this is the vote that was asked for. A
-    /// pre-vote does not change it.
+    /// The voter's own vote when it answered. If it has granted the request, this is the vote that was asked
+    /// for. A pre-vote does not change it.
     pub vote: Vote<NID>,
     /// Whether the vote is granted.
     pub granted: bool,
     /// The last entry of the voter's log. It may be the reason for a refusal.
     pub last_log_id: Option<LogId<NID>>,
-    /// Whether the candidate was removed: the voter's committed membership does not contain it, and the candidate's log
-    /// does not reach beyond what the voter knows to be committed.
+    /// Whether the candidate was removed: the voter's committed membership does not contain it, and the
+    /// candidate's log does not reach beyond what the voter knows to be committed.
     pub removed: bool,
 }
 
-/// A leader's heartbeat. It says who leads and what is committed, and asks the follower to confirm a position.
+/// A leader's heartbeat. It says who leads and what is committed, and asks the follower to confirm a
+/// position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeartbeatRequest<NID> {
     /// The leader.
@@ -74,17 +78,19 @@ pub struct HeartbeatRequest<NID> {
     pub vote: Vote<NID>,
     /// The last entry that is committed, but none after the last one that the follower has acknowledged.
     pub committed: Option<LogId<NID>>,
-    /// The leader's latest position. A reply under the same vote confirms that the sender still led when it drew this
-    /// position.
+    /// The leader's latest position. A reply under the same vote confirms that the sender still led when it
+    /// drew this position.
     pub position: u64,
-    /// The promise that the leader asks for: for this long, the follower does not campaign and grants its vote to no
-    /// other node. The time starts when the follower receives the request, and is measured by the follower's clock.
+    /// The promise that the leader asks for: for this long, the follower does not campaign and grants its
+    /// vote to no other node. The time starts when the follower receives the request, and is measured by the
+    /// follower's clock.
     pub promise: Duration,
     /// The latest hash of the leader's state machine, if the application computes hashes.
     pub state_hash: Option<StateHash>,
 }
 
-/// A hash of a state machine after the entry at `index`. It is equal on all nodes if `apply` is deterministic.
+/// A hash of a state machine after the entry at `index`. It is equal on all nodes if `apply` is
+/// deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StateHash {
     /// The last entry applied.
@@ -104,7 +110,8 @@ pub struct HeartbeatReply<NID> {
     pub position: u64,
     /// Whether the follower follows the sender under the request's vote.
     pub accepted: bool,
-    /// The promise that the follower gives, which may be shorter than the leader asked for. Zero if it gives none.
+    /// The promise that the follower gives, which may be shorter than the leader asked for. Zero if it gives
+    /// none.
     pub promised: Duration,
 }
 
@@ -117,8 +124,8 @@ pub struct TimeoutNowRequest<NID> {
     pub admitted: Option<LogId<NID>>,
     /// The leader's committed vote. The receiver campaigns only if it follows exactly this vote.
     pub vote: Vote<NID>,
-    /// The receiver campaigns only if its log reaches this entry. It is the last entry of the leader's log, or the last
-    /// committed one if the leader itself was removed.
+    /// The receiver campaigns only if its log reaches this entry. It is the last entry of the leader's log,
+    /// or the last committed one if the leader itself was removed.
     pub last_log_id: Option<LogId<NID>>,
 }
 
@@ -155,8 +162,8 @@ pub struct AppendHeader<NID> {
     pub promise: Duration,
 }
 
-/// The answer to an append. The follower reports a match only when the entries, and the vote under which they came, are
-/// durable.
+/// The answer to an append. The follower reports a match only when the entries, and the vote under which they
+/// came, are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AppendReply<NID> {
     /// The follower.
@@ -174,24 +181,25 @@ pub struct AppendReply<NID> {
 /// What a follower did with an append or a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AppendResult<NID> {
-    /// The follower's durable log is equal to the leader's up to this entry. About later entries, this says nothing.
+    /// The follower's durable log is equal to the leader's up to this entry. About later entries, this says
+    /// nothing.
     Matched(Option<LogId<NID>>),
     /// At the index of the request's `prev_log_id`, the follower has another entry or none.
     Conflict {
-        /// Where the leader should probe next: the last entry of the follower's log, up to that index, whose leader id
-        /// is not greater than that of `prev_log_id`. The entries between the two need not be tried. `None` if there is
-        /// no such entry.
+        /// Where the leader should probe next: the last entry of the follower's log, up to that index, whose
+        /// leader id is not greater than that of `prev_log_id`. The entries between the two need not be
+        /// tried. `None` if there is no such entry.
         hint: Option<LogId<NID>>,
     },
-    /// The follower does not follow the sender: the request's vote is less than the reply's vote, or not comparable to
-    /// it.
+    /// The follower does not follow the sender: the request's vote is less than the reply's vote, or not
+    /// comparable to it.
     HigherVote,
-    /// The follower cannot acknowledge entries now: it has no memory for them, it is installing a snapshot, or it first
-    /// has to repair damaged entries. Probe again after a pause.
+    /// The follower cannot acknowledge entries now: it has no memory for them, it is installing a snapshot,
+    /// or it first has to repair damaged entries. Probe again after a pause.
     Busy,
-    /// The follower does not accept this message: it is meant for another store, the follower's log contradicts the
-    /// sender's store, or the content breaks a rule or contradicts committed entries. A follower whose log was set back
-    /// accepts none (see [`Misfit`](crate::Misfit)).
+    /// The follower does not accept this message: it is meant for another store, the follower's log
+    /// contradicts the sender's store, or the content breaks a rule or contradicts committed entries. A
+    /// follower whose log was set back accepts none (see [`Misfit`](crate::Misfit)).
     Refused,
 }
 
@@ -251,16 +259,16 @@ pub struct SnapshotReply<NID> {
     pub result: AppendResult<NID>,
 }
 
-/// A follower asks its leader for the read index: the entry that the follower must have applied before it serves a
-/// linearizable read (thesis 6.4).
+/// A follower asks its leader for the read index: the entry that the follower must have applied before it
+/// serves a linearizable read (thesis 6.4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReadIndexRequest<NID> {
     /// The follower.
     pub from: Replica<NID>,
 }
 
-/// The answer to a [`ReadIndexRequest`]. The leader names an entry only when a quorum has confirmed that it still led
-/// when the request came.
+/// The answer to a [`ReadIndexRequest`]. The leader names an entry only when a quorum has confirmed that it
+/// still led when the request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct ReadIndexReply<NID: NodeId> {
@@ -272,8 +280,8 @@ pub struct ReadIndexReply<NID: NodeId> {
 
 /// What the engine reads of a log entry. It never sees the payload.
 ///
-/// One value may stand for a run of entries: they are of one leader, their indexes follow one another, and none of them
-/// states a membership. The engine needs the same time for a long run as for a short one.
+/// One value may stand for a run of entries: they are of one leader, their indexes follow one another, and
+/// none of them states a membership. The engine needs the same time for a long run as for a short one.
 pub trait RaftEntry<NID: Ord + Copy, N> {
     /// The log id of the entry, or of the first one of the run.
     fn log_id(&self) -> LogId<NID>;

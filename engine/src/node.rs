@@ -8,10 +8,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize as SerializeDerive};
 
-/// The name of a node. It is unique in its cluster, and never reused for another machine while the node is a member.
+/// The name of a node. It is unique in its cluster, and never reused for another machine while the node is a
+/// member.
 ///
-/// Implemented for every type that meets the bounds; `u64` is the usual choice. The default value names no node. It is
-/// used in the leader id of the entry at index 0.
+/// Implemented for every type that meets the bounds; `u64` is the usual choice. The default value names no
+/// node. It is used in the leader id of the entry at index 0.
 pub trait NodeId:
     Copy
     + Ord
@@ -44,9 +45,11 @@ impl<T> NodeId for T where
 {
 }
 
-/// What the cluster knows of a node besides its id: at least an address by which the network adapter finds it.
+/// What the cluster knows of a node besides its id: at least an address by which the network adapter finds
+/// it.
 ///
-/// Implemented for every type that meets the bounds. It is replicated inside [`Membership`](crate::Membership).
+/// Implemented for every type that meets the bounds. It is replicated inside
+/// [`Membership`](crate::Membership).
 pub trait Node:
     Clone + Eq + Ord + Hash + Default + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + 'static
 {
@@ -79,9 +82,9 @@ impl fmt::Display for BasicNode {
 
 /// The name of one data directory, drawn at random when the directory is created.
 ///
-/// A node whose directory was wiped has a new store id. Every node counts votes and acknowledgements only from the
-/// stores that its own log names. So a node that has lost its vote and its entries is not counted as if it still had
-/// them.
+/// A node whose directory was wiped has a new store id. Every node counts votes and acknowledgements only
+/// from the stores that its own log names. So a node that has lost its vote and its entries is not counted as
+/// if it still had them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct StoreId(pub u128);
 
@@ -91,8 +94,8 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// The id of a cluster: a hash of its name and of the list of nodes that formed it, computed once when the cluster
-/// forms. A cluster that was recovered from one directory has a random one.
+/// The id of a cluster: a hash of its name and of the list of nodes that formed it, computed once when the
+/// cluster forms. A cluster that was recovered from one directory has a random one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -102,7 +105,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A node together with the store that it runs on. Every message between nodes names the replica that sent it.
+/// A node together with the store that it runs on. Every message between nodes names the replica that sent
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct Replica<NID> {
     /// The node.
@@ -117,5 +121,6 @@ impl<NID: fmt::Display> fmt::Display for Replica<NID> {
     }
 }
 
-/// The nodes of an initial list with their stores, as [`Engine::initialize`](crate::Engine::initialize) takes them.
+/// The nodes of an initial list with their stores, as [`Engine::initialize`](crate::Engine::initialize) takes
+/// them.
 pub type InitialNodes<NID, N> = BTreeMap<NID, (StoreId, N)>;

@@ -1,7 +1,9 @@
-//! `Promise`: what a heartbeat asks for and what its answer gives, and how one `Duration` in the messages encodes it.
+//! `Promise`: what a heartbeat asks for and what its answer gives, and how one `Duration` in the messages
+//! encodes it.
 //!
-//! The messages of release 0.1.0 have no field for rest. So rest is stated as a promise that no leader of that release asks for:
-//! [`REST`] is added to it. A follower of that release shortens it to its usual promise, and so answers that it does not rest.
+//! The messages of release 0.1.0 have no field for rest. So rest is stated as a promise that no leader of
+//! that release asks for: [`REST`] is added to it. A follower of that release shortens it to its usual
+//! promise, and so answers that it does not rest.
 
 use std::time::Duration;
 
@@ -13,8 +15,8 @@ const REST: Duration = Duration::from_secs(1 << 32);
 pub(crate) enum Promise {
     /// Only the promise.
     Plain(Duration),
-    /// In a request: the follower should also rest for this time. In an answer: it rests for the time that was asked, and promises
-    /// this one.
+    /// In a request: the follower should also rest for this time. In an answer: it rests for the time that
+    /// was asked, and promises this one.
     WithRest(Duration),
 }
 

@@ -1,8 +1,8 @@
 //! Quorums of voter sets. This module does not depend on the rest of Raft.
 //!
-//! There is usually one voter set, and there are two while a membership change is under way (thesis 4.3). A decision
-//! needs a majority of *every* set. [`committed`] and [`vote_result`] never panic. An empty set agrees to everything,
-//! and so does a list without sets. The engine never puts an empty set in force.
+//! There is usually one voter set, and there are two while a membership change is under way (thesis 4.3). A
+//! decision needs a majority of *every* set. [`committed`] and [`vote_result`] never panic. An empty set
+//! agrees to everything, and so does a list without sets. The engine never puts an empty set in force.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +22,11 @@ pub const fn majority(n: usize) -> usize {
     n / 2 + 1
 }
 
-/// The greatest value that a majority of every set has reached. `reached` returns the value that a voter has reached.
+/// The greatest value that a majority of every set has reached. `reached` returns the value that a voter has
+/// reached.
 ///
-/// The result is `None` if in some set no majority has reached any value yet. It is never greater than `top`, and it is
-/// `top` if there are no voters.
+/// The result is `None` if in some set no majority has reached any value yet. It is never greater than `top`,
+/// and it is `top` if there are no voters.
 pub fn committed<NID: Ord, T: Ord + Copy>(
     sets: &[BTreeSet<NID>],
     top: T,
@@ -33,7 +34,8 @@ pub fn committed<NID: Ord, T: Ord + Copy>(
 ) -> Option<T> {
     let mut least = Some(top);
     for set in sets.iter().filter(|set| !set.is_empty()) {
-        // This runs for every acknowledgement, so it allocates memory only if a set has more than seven voters.
+        // This runs for every acknowledgement, so it allocates memory only if a set has more than seven
+        // voters.
         let (mut few, mut many) = ([None; 7], Vec::new());
         let values = match few.get_mut(..set.len()) {
             Some(few) => few,
@@ -46,8 +48,8 @@ pub fn committed<NID: Ord, T: Ord + Copy>(
             *value = reached(voter);
         }
         values.sort_unstable();
-        // The values are in ascending order. So the value at n - majority(n), and those after it, are a majority that
-        // has reached at least this value.
+        // The values are in ascending order. So the value at n - majority(n), and those after it, are a
+        // majority that has reached at least this value.
         least = least.min(values[values.len() - majority(values.len())]);
     }
     least

@@ -1,12 +1,13 @@
-//! `Timestamp`: an instant of a monotonic clock. The driver reads the clock and passes the instant to the engine.
+//! `Timestamp`: an instant of a monotonic clock. The driver reads the clock and passes the instant to the
+//! engine.
 
 use std::fmt;
 use std::time::Duration;
 
 /// A monotonic instant: nanoseconds since an origin that the node's clock chose when it started.
 ///
-/// Instants of different processes, or from before and after a restart, cannot be compared. They are never sent or
-/// stored.
+/// Instants of different processes, or from before and after a restart, cannot be compared. They are never
+/// sent or stored.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(u64);
 

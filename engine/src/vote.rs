@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::LeaderId;
 
-/// The vote of a node for `node_id` in `term`. If it is `committed`, a quorum has granted it, and `node_id` leads in
-/// this term.
+/// The vote of a node for `node_id` in `term`. If it is `committed`, a quorum has granted it, and `node_id`
+/// leads in this term.
 ///
-/// The order is partial (paper, 5.2: a voter grants one node per term). A higher term is greater. Within one term, a
-/// committed vote is greater than every uncommitted one, and uncommitted votes for different nodes are incomparable.
-/// Two committed votes of one term for different nodes would mean two leaders. They are incomparable too: the engine
-/// refuses a leader whose vote is incomparable to its own.
+/// The order is partial (paper, 5.2: a voter grants one node per term). A higher term is greater. Within one
+/// term, a committed vote is greater than every uncommitted one, and uncommitted votes for different nodes
+/// are incomparable. Two committed votes of one term for different nodes would mean two leaders. They are
+/// incomparable too: the engine refuses a leader whose vote is incomparable to its own.
 ///
-/// The default value has term 0 and is not committed. It means "has never voted", and is less than every vote of an
-/// election.
+/// The default value has term 0 and is not committed. It means "has never voted", and is less than every vote
+/// of an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote<NID> {
     /// The number of the election, from 1; 0 before the first one.
@@ -75,8 +75,9 @@ impl<NID: fmt::Display> fmt::Display for Vote<NID> {
     }
 }
 
-/// A vote as it is stored, in one record with the longest promise that the node may give to a leader under this vote.
-/// After a restart, a node does not remember its promises. So it grants no votes and does not campaign for that long.
+/// A vote as it is stored, in one record with the longest promise that the node may give to a leader under
+/// this vote. After a restart, a node does not remember its promises. So it grants no votes and does not
+/// campaign for that long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SavedVote<NID> {
     /// The vote.
@@ -93,8 +94,8 @@ pub(crate) const SET_BACK: Duration = Duration::new(u64::MAX, 1);
 pub(crate) const CONTRADICTED: Duration = Duration::new(u64::MAX, 2);
 
 impl<NID> SavedVote<NID> {
-    /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node cannot
-    /// know what it has promised, so it takes no part in its cluster: see
+    /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node
+    /// cannot know what it has promised, so it takes no part in its cluster: see
     /// [`Misfit::LostVote`](crate::Misfit::LostVote).
     pub fn lost(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: LOST }
@@ -105,9 +106,9 @@ impl<NID> SavedVote<NID> {
         self.promise_cap == LOST
     }
 
-    /// The vote of a store that has lost writes which it had acknowledged. The engine saves it when a leader shows such a
-    /// loss, and a store returns it if it notices one itself. The node then takes no part in its cluster, also after a
-    /// restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
+    /// The vote of a store that has lost writes which it had acknowledged. The engine saves it when a leader
+    /// shows such a loss, and a store returns it if it notices one itself. The node then takes no part in its
+    /// cluster, also after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
     pub fn set_back(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: SET_BACK }
     }
@@ -117,8 +118,8 @@ impl<NID> SavedVote<NID> {
         self.promise_cap == SET_BACK
     }
 
-    /// The vote that the engine saves when a leader has other entries in the place of committed ones. The replica then
-    /// takes no part in its group and keeps its log, also after a restart: see
+    /// The vote that the engine saves when a leader has other entries in the place of committed ones. The
+    /// replica then takes no part in its group and keeps its log, also after a restart: see
     /// [`Misfit::Contradicted`](crate::Misfit::Contradicted).
     pub fn contradicted(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: CONTRADICTED }

@@ -1,16 +1,16 @@
 //! `VoterSets`: the voter sets of a membership and what it states of the cluster, in one serialised form.
 //!
-//! Release 0.1.0 reads a list of sets, without a version. A field cannot be added: serde formats that do not describe
-//! themselves would not read it. So empty sets after the real ones state the version: none for the first version, two
-//! for the next one, and one more for each version after that.
+//! Release 0.1.0 reads a list of sets, without a version. A field cannot be added: serde formats that do not
+//! describe themselves would not read it. So empty sets after the real ones state the version: none for the
+//! first version, two for the next one, and one more for each version after that.
 //!
-//! Release 0.1.0 refuses such a membership if it comes from a peer. It may also find one in its store, if nothing there
-//! tells it that the store is newer. Then it counts an empty set as one that agrees to everything, so the quorums stay
-//! the same. A single empty set must not be used: release 0.1.0 would take it for an unfinished change to no voters,
-//! and a leader would finish this change.
+//! Release 0.1.0 refuses such a membership if it comes from a peer. It may also find one in its store, if
+//! nothing there tells it that the store is newer. Then it counts an empty set as one that agrees to
+//! everything, so the quorums stay the same. A single empty set must not be used: release 0.1.0 would take it
+//! for an unfinished change to no voters, and a leader would finish this change.
 //!
-//! From [`ClusterVersion::TOKEN`] on, an empty set before the real ones states that the token is required. Release 0.2.0 can
-//! still decode such a membership, and refuses it for its version.
+//! From [`ClusterVersion::TOKEN`] on, an empty set before the real ones states that the token is required.
+//! Release 0.2.0 can still decode such a membership, and refuses it for its version.
 
 use std::collections::BTreeSet;
 use std::iter;

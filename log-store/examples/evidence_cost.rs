@@ -24,7 +24,8 @@ enum Way {
     OwnBlocks,
     /// The evidence is written and synced after each round.
     EvidenceAfter,
-    /// The device writes the evidence beside the next round, and it is synced after that. The log store does this.
+    /// The device writes the evidence beside the next round, and it is synced after that. The log store does
+    /// this.
     EvidenceBeside,
 }
 

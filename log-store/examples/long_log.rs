@@ -1,4 +1,5 @@
-//! Writes a long log and opens it again: how long this takes, and how much memory it and a reader of old entries need.
+//! Writes a long log and opens it again: how long this takes, and how much memory it and a reader of old
+//! entries need.
 //!
 //! `cargo run --release -p openraft-log-store --example long_log DIRECTORY [GIB]`
 

@@ -18,8 +18,8 @@ const EXTENSION: &str = "segment";
 /// A directory that no other process changes.
 pub(crate) struct Directory {
     dir: PathBuf,
-    /// The system releases the lock when this is dropped, or the process ends. `None` if the directory is only read, and
-    /// has no such file.
+    /// The system releases the lock when this is dropped, or the process ends. `None` if the directory is
+    /// only read, and has no such file.
     lock: Option<File>,
     is_read_only: bool,
     copies_on_write: bool,
@@ -138,7 +138,8 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
         left -= now;
     }
     file.sync_all()?;
-    // Linux may cache the zeros in units as large as these writes, and then walks a whole unit for each block that is synced.
+    // Linux may cache the zeros in units as large as these writes, and then walks a whole unit for each block
+    // that is synced.
     drop_cached(file)
 }
 

@@ -8,22 +8,23 @@ pub(crate) const EVIDENCE: [u64; 2] = [u64::MAX - 1, u64::MAX];
 
 /// A directory of numbered files.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// The numbers of all files for segments, in ascending order. No power failure removes one of them, or brings back another one that
-    /// was removed earlier.
+    /// The numbers of all files for segments, in ascending order. No power failure removes one of them, or
+    /// brings back another one that was removed earlier.
     fn list(&self) -> io::Result<Vec<u64>>;
 
-    /// Opens a file. What can be read from it then is on the device: nothing comes from a cache that an earlier process
-    /// left behind.
+    /// Opens a file. What can be read from it then is on the device: nothing comes from a cache that an
+    /// earlier process left behind.
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>>;
 
-    /// Creates a file of `bytes` zeros. The file and its blocks are durable when this returns, so that a later
-    /// [`SegmentFile::sync`] has to write data only.
+    /// Creates a file of `bytes` zeros. The file and its blocks are durable when this returns, so that a
+    /// later [`SegmentFile::sync`] has to write data only.
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>>;
 
     /// Removes a file. A power failure may bring it back.
     fn remove(&self, id: u64) -> io::Result<()>;
 
-    /// The free bytes of a disk that needs new blocks for every write. `None` if it writes over a file's blocks in place.
+    /// The free bytes of a disk that needs new blocks for every write. `None` if it writes over a file's
+    /// blocks in place.
     fn room_to_overwrite(&self) -> Option<u64> {
         None
     }
@@ -43,14 +44,16 @@ pub(crate) trait SegmentFile: Send + Sync + 'static {
     /// Fills `bytes` from the place `at` on. Both ends must be within the file.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
 
-    /// From now on, a read fails only for the blocks that it asks for. Until then, the system may read several blocks as one, and
-    /// fail them all.
+    /// From now on, a read fails only for the blocks that it asks for. Until then, the system may read
+    /// several blocks as one, and fail them all.
     fn stop_reading_ahead(&self) {}
 
-    /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync) returns.
+    /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync)
+    /// returns.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 
-    /// Lets the device begin with the writes, and does not wait for it. The next [`sync`](Self::sync) reports a failure.
+    /// Lets the device begin with the writes, and does not wait for it. The next [`sync`](Self::sync) reports
+    /// a failure.
     fn begin_sync(&self) {}
 
     /// Makes all writes durable.

@@ -10,8 +10,9 @@ use crate::segment::Window;
 /// How much is read at first. Most reads want a few entries only.
 const FIRST_READ: usize = 8 << 10;
 
-/// Appends the encoded entries from `next` on to `out`: to before `end` or the end of `place`, but not many more than
-/// `max_bytes`, and only to before a damaged one. Returns the index after the last one. That is at least `next + 1`.
+/// Appends the encoded entries from `next` on to `out`: to before `end` or the end of `place`, but not many
+/// more than `max_bytes`, and only to before a damaged one. Returns the index after the last one. That is at
+/// least `next + 1`.
 ///
 /// # Errors
 /// [`ReadFailure::Lost`] if the entry `next` is damaged.

@@ -105,8 +105,8 @@ impl Halt {
         Self { action: action.into(), is_shortage: is_shortage(&source), source }
     }
 
-    /// A sync has failed. It is never tried again, whatever the cause: the system may have dropped the writes, and would
-    /// report success the next time.
+    /// A sync has failed. It is never tried again, whatever the cause: the system may have dropped the
+    /// writes, and would report success the next time.
     pub(crate) fn of_sync(file: &str, source: io::Error) -> Self {
         Self { action: format!("writing to {file}"), source, is_shortage: false }
     }

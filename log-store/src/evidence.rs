@@ -1,10 +1,13 @@
 //! The evidence of how far the log has reached. By it, a start notices that the log has become shorter.
 //!
-//! The end of a log does not show whether it is complete: a segment whose last block is lost looks like one that was never written further.
-//! So two small files name the last round, in turn. Either is enough, so the loss of one costs nothing.
+//! The end of a log does not show whether it is complete: a segment whose last block is lost looks like one
+//! that was never written further. So two small files name the last round, in turn. Either is enough, so the
+//! loss of one costs nothing.
 //!
-//! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the power fails.
-//! - The next round is acknowledged only when this is durable. So at most the newest acknowledged round is not named.
+//! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the
+//!   power fails.
+//! - The next round is acknowledged only when this is durable. So at most the newest acknowledged round is
+//!   not named.
 
 use std::io;
 use std::sync::Arc;
@@ -92,15 +95,16 @@ impl Evidence {
             && self.slots.iter().all(|slot| slot.file.is_some() && slot.reach.is_some())
     }
 
-    /// Names `reach`, which must be durable, in the file that is further behind. What was named before is durable when this
-    /// returns, and `reach` is on its way to the device.
+    /// Names `reach`, which must be durable, in the file that is further behind. What was named before is
+    /// durable when this returns, and `reach` is on its way to the device.
     pub(crate) fn advance(&mut self, reach: Reach) -> Result<(), Halt> {
         self.write(usize::from(self.slots[1].reach < self.slots[0].reach), reach)
     }
 
     /// Names `reach`, which must be durable, in both files, and syncs them.
     pub(crate) fn settle(&mut self, reach: Reach) -> Result<(), Halt> {
-        // The file that says more may have to be replaced, and until the other one is durable it is the only evidence.
+        // The file that says more may have to be replaced, and until the other one is durable it is the only
+        // evidence.
         let behind = usize::from(self.slots[1].reach < self.slots[0].reach);
         self.write(behind, reach)?;
         self.write(1 - behind, reach)?;

@@ -1,9 +1,9 @@
 //! The location of a group's entries: for each segment that has some, their indexes and a few *points*.
 //!
-//! A point is the position of a record in the segment, with the index of its first entry. The group's further records
-//! follow within [`POINT_DISTANCE`] bytes, without a gap in their indexes. So a reader scans from the nearest point.
-//! When a segment is full, its points are written to its end and dropped from memory. So memory grows only with the
-//! number of segments.
+//! A point is the position of a record in the segment, with the index of its first entry. The group's further
+//! records follow within [`POINT_DISTANCE`] bytes, without a gap in their indexes. So a reader scans from the
+//! nearest point. When a segment is full, its points are written to its end and dropped from memory. So
+//! memory grows only with the number of segments.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::segment::Segment;
 
 /// A record gets a point if it begins at least this many bytes after the last one.
 pub(crate) const POINT_DISTANCE: u64 = 16 << 10;
-/// How many points of an extent may stay in memory. If there are more, they are written to the end of their segment.
+/// How many points of an extent may stay in memory. If there are more, they are written to the end of their
+/// segment.
 const POINTS_KEPT: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +73,8 @@ pub(crate) struct Written<'a> {
 #[derive(Default)]
 pub(crate) struct Extents {
     parts: VecDeque<Extent>,
-    /// Entries were truncated. Their records are still in the segment, so the next record needs a point of its own.
+    /// Entries were truncated. Their records are still in the segment, so the next record needs a point of
+    /// its own.
     cut: bool,
 }
 
@@ -147,7 +149,8 @@ impl Extents {
         1
     }
 
-    /// Entries of the log were written again: they were copied, or repaired. Returns how many points this added.
+    /// Entries of the log were written again: they were copied, or repaired. Returns how many points this
+    /// added.
     pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
         let from = self.parts.partition_point(|part| part.end <= written.first);
         let to = self.parts.partition_point(|part| part.first < written.end);
@@ -260,8 +263,8 @@ impl Extents {
     }
 }
 
-/// The last point that is not behind `index`, and the end of the entries that are found from there: the next point's
-/// first entry, or `end`.
+/// The last point that is not behind `index`, and the end of the entries that are found from there: the next
+/// point's first entry, or `end`.
 pub(crate) fn nearest(points: &[Point], index: u64, end: u64) -> Option<(Point, u64)> {
     let next = points.partition_point(|point| point.first <= index);
     let point = points[..next].last()?;

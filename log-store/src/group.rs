@@ -109,7 +109,8 @@ impl<C: RaftTypeConfig> Group<C> {
         })
     }
 
-    /// Like [`change`](Self::change), but after an error, every later write is refused for the same reason, until the log is removed.
+    /// Like [`change`](Self::change), but after an error, every later write is refused for the same reason,
+    /// until the log is removed.
     pub(crate) fn change_or_refuse(&self, work: &Work<C>) -> Result<bool, StorageError> {
         let mut refused = self.refused.lock();
         match (work, &*refused) {

@@ -1,7 +1,7 @@
 //! The logs of all Raft groups of a node, in one stream of recycled segments.
 //!
-//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md` describes the files and what
-//! a start does, and `docs/storage-sled.md` what happens when a disk fails.
+//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md`
+//! describes the files and what a start does, and `docs/storage-sled.md` what happens when a disk fails.
 //!
 //! # Layout
 //!
@@ -10,20 +10,23 @@
 //! - `system`: calls of the operating system.
 //! - `disk`, `directory`: files as a trait, and the real ones.
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
-//! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats what a start needs
-//!   of the others. `damaged`: which entries are known to be damaged.
-//! - `evidence`: the files that name the last round. `mark`: what a store remembers of writes that it has lost.
+//! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
+//!   what a start needs of the others. `damaged`: which entries are known to be damaged.
+//! - `evidence`: the files that name the last round. `mark`: what a store remembers of writes that it has
+//!   lost.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.
-//! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its memberships.
-//! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to the next segment.
-//!   `readiness`: what the writer needs before a round, and waits for.
+//! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its
+//!   memberships.
+//! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to
+//!   the next segment. `readiness`: what the writer needs before a round, and waits for.
 //! - `rounds`, `replay`, `recovery`: what a start reads.
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
 //! - `testing`: with the feature `fuzzing`, the decoders for tests with hostile input.
 
-// Simulations use another store, so this crate may do real I/O: it has its own threads and reads on tokio's blocking ones.
+// Simulations use another store, so this crate may do real I/O: it has its own threads and reads on tokio's
+// blocking ones.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod damaged;

@@ -20,11 +20,12 @@ use crate::queue::Submission;
 use crate::store::{OpenStore, ReadOnly};
 use crate::system::blocking;
 
-/// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as long as
-/// this value exists.
+/// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as
+/// long as this value exists.
 ///
-/// A truncation of purged entries, and an append that would leave a gap, are refused. This ends all writing to this log until the
-/// store is opened again, or the log is removed. The logs of other groups are not affected.
+/// A truncation of purged entries, and an append that would leave a gap, are refused. This ends all writing
+/// to this log until the store is opened again, or the log is removed. The logs of other groups are not
+/// affected.
 pub struct GroupLog<C: RaftTypeConfig> {
     handle: Arc<OpenStore<C>>,
     group: Arc<Group<C>>,
@@ -63,7 +64,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let state = self.group.state.lock().to_log_state();
         let state = state.map_err(|reason| StorageError::message("decoding a membership", reason))?;
         let vote = match self.handle.shared.mark() {
-            // A contradicted log may be the only correct copy, so the mark of the store does not replace its vote.
+            // A contradicted log may be the only correct copy, so the mark of the store does not replace its
+            // vote.
             _ if state.vote.is_contradicted() => state.vote,
             Mark::None => state.vote,
             Mark::LostVotes => SavedVote::lost(state.vote.vote),

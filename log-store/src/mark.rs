@@ -3,7 +3,8 @@
 use crate::draft::{Draft, SmallBytes};
 use crate::record::{Head, Kind};
 
-/// What a store has lost. A mark holds for all groups. Every later segment begins with it, until a recovery takes it away.
+/// What a store has lost. A mark holds for all groups. Every later segment begins with it, until a recovery
+/// takes it away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mark {
     #[default]

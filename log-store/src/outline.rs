@@ -1,7 +1,8 @@
 //! Outlines: the last record of each round repeats all that a start needs of the others.
 //!
-//! So if a record of the newest segment is damaged, the start still knows every vote, every truncation, and the log ids and
-//! memberships of all entries. Only the proposals in the damaged record are lost, and other nodes have them.
+//! So if a record of the newest segment is damaged, the start still knows every vote, every truncation, and
+//! the log ids and memberships of all entries. Only the proposals in the damaged record are lost, and other
+//! nodes have them.
 
 use openraft_adapters::codec::decode_value;
 use openraft_adapters::engine::RaftEntry;

@@ -1,7 +1,7 @@
 //! `Packed`: a value that stays encoded in memory, because it is seldom read.
 //!
-//! A group that has grown from one member to three has seven memberships in its log. Decoded, each takes ten times as much
-//! memory, and a node may have thousands of groups.
+//! A group that has grown from one member to three has seven memberships in its log. Decoded, each takes ten
+//! times as much memory, and a node may have thousands of groups.
 
 use std::marker::PhantomData;
 

@@ -10,7 +10,8 @@ use tokio::sync::oneshot;
 
 use crate::group::{Group, Work};
 
-/// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for the last.
+/// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for
+/// the last.
 const ROUND_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Submission<C: RaftTypeConfig> {
@@ -85,7 +86,8 @@ impl<C: RaftTypeConfig> Queue<C> {
         }
     }
 
-    /// Takes the writes of the next round. Waits while there are none. Returns `None` once the queue is closed and empty.
+    /// Takes the writes of the next round. Waits while there are none. Returns `None` once the queue is
+    /// closed and empty.
     pub(crate) fn take(&self) -> Option<Vec<Submission<C>>> {
         let mut state = self.lock();
         // Committed log ids alone are not worth a round.

@@ -1,4 +1,5 @@
-//! What the writer needs before a round: room, evidence that names the last round, and a segment. If room or descriptors are short, it waits.
+//! What the writer needs before a round: room, evidence that names the last round, and a segment. If room or
+//! descriptors are short, it waits.
 //!
 //! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
 
@@ -12,7 +13,8 @@ use crate::writer::Writer;
 
 /// How often the writer tries again while something is short.
 const PAUSE: Duration = Duration::from_millis(500);
-/// What a file system that copies on write must have free besides the round: for the evidence, and for its own records.
+/// What a file system that copies on write must have free besides the round: for the evidence, and for its
+/// own records.
 const ROOM_MARGIN: u64 = 1 << 20;
 
 impl<C: RaftTypeConfig> Writer<C> {
@@ -28,8 +30,9 @@ impl<C: RaftTypeConfig> Writer<C> {
         Ok(())
     }
 
-    /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If something is
-    /// short, the first round does this instead, so that the store opens on a full disk. From now on, the writer waits.
+    /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If
+    /// something is short, the first round does this instead, so that the store opens on a full disk. From
+    /// now on, the writer waits.
     pub(crate) fn store_findings(&mut self) -> Result<(), Halt> {
         self.journal.release();
         let stored = if self.journal.has_new_mark { self.begin_segment() } else { self.catch_up() };
@@ -57,8 +60,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.sync()
     }
 
-    /// Lets the evidence name the last round, which a start may have found before it was named. Others rely on this round from
-    /// now on.
+    /// Lets the evidence name the last round, which a start may have found before it was named. Others rely
+    /// on this round from now on.
     fn catch_up(&mut self) -> Result<(), Halt> {
         // Until a new mark is durable, the evidence is what shows the loss to the next start.
         if self.journal.has_new_mark || self.journal.evidence.names(self.journal.reach) {
@@ -68,7 +71,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.journal.evidence.settle(self.journal.reach)
     }
 
-    /// A file system that copies on write may find out only in the sync that it has no room. That would end the store.
+    /// A file system that copies on write may find out only in the sync that it has no room. That would end
+    /// the store.
     fn check_room(&self, len: usize) -> Result<(), Halt> {
         let needed = len as u64 + ROOM_MARGIN;
         match self.journal.disk.room_to_overwrite() {

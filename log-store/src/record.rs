@@ -9,8 +9,8 @@
 //! | 16..24 | first index |
 //! | 24..32 | group |
 //!
-//! All numbers are little-endian. The checksum includes the segment and the position. So a record from an earlier use
-//! of the file is never mistaken for a new one.
+//! All numbers are little-endian. The checksum includes the segment and the position. So a record from an
+//! earlier use of the file is never mistaken for a new one.
 
 pub(crate) const HEAD: usize = 32;
 
@@ -18,17 +18,19 @@ pub(crate) const HEAD: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Kind {
-    /// The first record of a segment, and its copy at the end of the file: `group` is the segment's number, `first` its
-    /// tag and, in the upper half, the number of the file's blocks, `count` the version of the format.
+    /// The first record of a segment, and its copy at the end of the file: `group` is the segment's number,
+    /// `first` its tag and, in the upper half, the number of the file's blocks, `count` the version of the
+    /// format.
     Segment = 1,
     /// The first record of a round: `count` is its ordinal, `first` the length of the records that follow.
     Round = 2,
-    /// All that is known of a group when a segment begins. The first `count` bytes are its state, the others say where
-    /// its entries lie.
+    /// All that is known of a group when a segment begins. The first `count` bytes are its state, the others
+    /// say where its entries lie.
     Group = 3,
     /// `count` encoded entries from the index `first` on.
     Entries = 4,
-    /// Entries that were copied from an old segment. They change where entries lie, and not what the log holds.
+    /// Entries that were copied from an old segment. They change where entries lie, and not what the log
+    /// holds.
     Moved = 5,
     /// A vote.
     Vote = 6,
@@ -42,10 +44,12 @@ pub(crate) enum Kind {
     Index = 10,
     /// The group's log is removed: it holds nothing, not even a vote.
     Remove = 11,
-    /// The last record of a round: all that a start needs of its other records, once more. `first` is the round's ordinal.
+    /// The last record of a round: all that a start needs of its other records, once more. `first` is the
+    /// round's ordinal.
     Outline = 12,
-    /// A [`Mark`](crate::mark::Mark): with a `count` of 1, the store may have lost votes, and if `first` is 1 too, it was set
-    /// back. Each later segment begins with this record, until one with a `count` of 0 takes the mark away.
+    /// A [`Mark`](crate::mark::Mark): with a `count` of 1, the store may have lost votes, and if `first` is 1
+    /// too, it was set back. Each later segment begins with this record, until one with a `count` of 0 takes
+    /// the mark away.
     Mark = 13,
     /// The only record in a file of the evidence: the round `count` of the segment `group` was synced.
     Evidence = 14,

@@ -1,5 +1,5 @@
-//! A start: finds the newest segment, reads all that it knows of the groups, and carries out its writes again.
-//! Then it compares the end of the log with the evidence. It changes no file.
+//! A start: finds the newest segment, reads all that it knows of the groups, and carries out its writes
+//! again. Then it compares the end of the log with the evidence. It changes no file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -61,7 +61,8 @@ pub(crate) fn open<C: RaftTypeConfig>(
             segments.push(newest);
             break;
         }
-        // A power failure came before the segment was begun, or its beginning is lost. The one before it is the newest.
+        // A power failure came before the segment was begun, or its beginning is lost. The one before it is
+        // the newest.
         if newest.is_sound() {
             log.journal.unused.push(newest.file.clone());
         } else {

@@ -103,8 +103,8 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
         Ok(())
     }
 
-    /// The entries in a record, without their proposals: those of purged entries may be of a type that the application does
-    /// not know any more.
+    /// The entries in a record, without their proposals: those of purged entries may be of a type that the
+    /// application does not know any more.
     fn heads(&self, at: u64, head: Head, body: &[u8]) -> Result<Vec<EntryHead<C>>, OpenError> {
         let heads: Result<Vec<_>, _> = entry_heads(body).collect();
         heads.map_err(|source| OpenError::Undecodable {
@@ -145,7 +145,8 @@ fn append<C: RaftTypeConfig>(
     Ok(group.index.lock().append(written))
 }
 
-/// A placeholder for a segment whose file is gone or recycled. This is normal if a later record purges its entries.
+/// A placeholder for a segment whose file is gone or recycled. This is normal if a later record purges its
+/// entries.
 fn missing(number: u64) -> Segment {
     struct NoFile;
     impl SegmentFile for NoFile {

@@ -1,15 +1,16 @@
 //! The rounds of a segment, read again by a start, and where they end.
 //!
-//! A round is what was written and synced at once. The next one is written only after this, so a round proves that all
-//! earlier ones of its segment were synced. Behind the last whole round there is either nothing, or a round that a power failure or a
-//! kill interrupted, or a damaged one. Three rules tell the last two apart:
+//! A round is what was written and synced at once. The next one is written only after this, so a round proves
+//! that all earlier ones of its segment were synced. Behind the last whole round there is either nothing, or
+//! a round that a power failure or a kill interrupted, or a damaged one. Three rules tell the last two apart:
 //!
 //! - The evidence names this round or a later one. Then it was synced, and is damaged now.
 //! - A later round was begun. That shows the same.
-//! - All its sectors carry its stamp, and still its checksums are wrong. Then the device had written it whole. A sector
-//!   that cannot be read may carry the stamp.
+//! - All its sectors carry its stamp, and still its checksums are wrong. Then the device had written it
+//!   whole. A sector that cannot be read may carry the stamp.
 //!
-//! Otherwise some of its sectors never reached the device. So it was not synced, and nobody was told that it is durable.
+//! Otherwise some of its sectors never reached the device. So it was not synced, and nobody was told that it
+//! is durable.
 
 use openraft_adapters::codec::decode_value;
 
@@ -24,15 +25,15 @@ use crate::segment::{OUTLINES, Segment, Window};
 pub(crate) enum End {
     /// Nothing: the segment can be continued.
     Clean,
-    /// Parts of a round that was never acknowledged. The segment is not continued, because these parts could be taken for
-    /// parts of a later round.
+    /// Parts of a round that was never acknowledged. The segment is not continued, because these parts could
+    /// be taken for parts of a later round.
     Torn,
     /// A round that was synced and is damaged now.
     Damaged(Damage),
 }
 
-/// Whether the rest of the round `ordinal`, behind `before` whole records, is its outline, which is damaged. One changed bit
-/// changes either its length or the other fields.
+/// Whether the rest of the round `ordinal`, behind `before` whole records, is its outline, which is damaged.
+/// One changed bit changes either its length or the other fields.
 fn is_outline(rest: &[u8], ordinal: u32, before: usize) -> bool {
     rest.first_chunk::<HEAD>().is_some_and(|head| {
         let fields =
@@ -108,8 +109,8 @@ impl<'a> Rounds<'a> {
         Ok(round.and_then(|(head, _)| usize::try_from(head.first).ok()))
     }
 
-    /// What follows the last whole round. To be called when [`next`](Self::next) has found no further one. `is_named` says
-    /// that the evidence names a later round of this segment.
+    /// What follows the last whole round. To be called when [`next`](Self::next) has found no further one.
+    /// `is_named` says that the evidence names a later round of this segment.
     ///
     /// # Errors
     /// If the segment cannot be read.
@@ -135,7 +136,8 @@ impl<'a> Rounds<'a> {
             let what = "a round is damaged, although it was synced before the next one was written";
             return Ok(End::Damaged(self.damaged(what)));
         }
-        // If the first record is not whole, at least its own sectors must be there for it to count as damaged.
+        // If the first record is not whole, at least its own sectors must be there for it to count as
+        // damaged.
         let end = (self.at + HEAD as u64).saturating_add(self.round_len()?.unwrap_or(0) as u64);
         let sectors = end.div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
         // Without a gap, the round goes on in the part of the file that was cut off.
@@ -146,8 +148,9 @@ impl<'a> Rounds<'a> {
         Ok(End::Torn)
     }
 
-    /// The records of the next round, which is damaged, as its outline repeats them. After this, [`next`](Self::next) reads
-    /// the round behind it. `None` if the outline is damaged too, or if an earlier version wrote the round.
+    /// The records of the next round, which is damaged, as its outline repeats them. After this,
+    /// [`next`](Self::next) reads the round behind it. `None` if the outline is damaged too, or if an earlier
+    /// version wrote the round.
     pub(crate) fn outline(&mut self) -> Result<Option<Vec<RepeatedRecord>>, ReadFailure> {
         let ordinal = u64::from(self.ordinal + 1).to_le_bytes();
         let is_of_round = |head: &[u8; HEAD]| head[16..24] == ordinal;

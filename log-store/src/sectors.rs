@@ -1,12 +1,14 @@
-//! Sectors with stamps, by which a start tells a round that never reached the device from one that was damaged there.
+//! Sectors with stamps, by which a start tells a round that never reached the device from one that was
+//! damaged there.
 //!
-//! A device writes sectors of 512 bytes or more as a whole, but after a power failure any subset of the sectors of an
-//! unsynced write may be there. So the last eight bytes of each sector are a *stamp*: the ordinal of the round that wrote
-//! the sector last, and a checksum of this ordinal, the place of the sector and the tag of the file's present use. What an
-//! earlier use of the file left behind has another tag, so its stamps do not count.
+//! A device writes sectors of 512 bytes or more as a whole, but after a power failure any subset of the
+//! sectors of an unsynced write may be there. So the last eight bytes of each sector are a *stamp*: the
+//! ordinal of the round that wrote the sector last, and a checksum of this ordinal, the place of the sector
+//! and the tag of the file's present use. What an earlier use of the file left behind has another tag, so its
+//! stamps do not count.
 //!
-//! The other 504 bytes of each sector are the *payload*. Everything else in this crate counts positions in the payload
-//! alone, as if the stamps were not there.
+//! The other 504 bytes of each sector are the *payload*. Everything else in this crate counts positions in
+//! the payload alone, as if the stamps were not there.
 
 use std::io;
 
@@ -71,7 +73,8 @@ fn stamp_of(tag: u32, sector: u64, bytes: &[u8]) -> Stamp {
     }
 }
 
-/// Fills `bytes` from the place `at` on, with zeros for the blocks that cannot be read. Returns the numbers of these blocks.
+/// Fills `bytes` from the place `at` on, with zeros for the blocks that cannot be read. Returns the numbers
+/// of these blocks.
 ///
 /// # Errors
 /// If a read fails for another reason than damage.
@@ -120,7 +123,8 @@ pub(crate) fn payload(
     Ok(bytes)
 }
 
-/// The stamps of the sectors from the payload byte `from` on to `to`, in order. `read` does what [`read_around`] does.
+/// The stamps of the sectors from the payload byte `from` on to `to`, in order. `read` does what
+/// [`read_around`] does.
 pub(crate) fn stamps(
     tag: u32,
     from: u64,
@@ -198,8 +202,8 @@ impl Buffer {
         }
     }
 
-    /// Writes all that was put as the round `ordinal`. It is durable once the file was synced. After an error, the
-    /// same call may be made again.
+    /// Writes all that was put as the round `ordinal`. It is durable once the file was synced. After an
+    /// error, the same call may be made again.
     pub(crate) fn write(&mut self, file: &dyn SegmentFile, ordinal: u32) -> io::Result<()> {
         let len = self.bytes.len();
         self.bytes.resize(len.next_multiple_of(BLOCK), 0);

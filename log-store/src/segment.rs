@@ -85,7 +85,8 @@ impl Segment {
         let bytes = (head.first >> 32) * BLOCK as u64;
         Ok(FileUse::Segment(Self {
             format: head.count,
-            // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its end.
+            // A file that is longer has lost nothing. Builds before 0.2.0 could write the last round past its
+            // end.
             cut_from: (bytes > file.len()).then_some(bytes),
             has_unreadable_blocks: unreadable.into(),
             ..Self::new(Seed { number: head.group, tag: head.first as u32 }, file.clone(), name.to_owned())
@@ -103,7 +104,8 @@ impl Segment {
         self.cut_from.is_none() && is_whole(self.file.len()) && !self.has_unreadable_blocks.load(Relaxed)
     }
 
-    /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other damaged ones.
+    /// As [`sectors::read_around`]. Records in blocks that cannot be read then have wrong checksums, as other
+    /// damaged ones.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<Vec<u64>> {
         let unreadable = sectors::read_around(&*self.file, bytes, at)?;
         if let Some(block) = unreadable.first()
@@ -119,7 +121,8 @@ impl Segment {
         Ok(unreadable)
     }
 
-    /// The stamps of all sectors from the payload byte `from` on. One that is unknown stands for all that were cut off.
+    /// The stamps of all sectors from the payload byte `from` on. One that is unknown stands for all that
+    /// were cut off.
     pub(crate) fn stamps(&self, from: u64, mut each: impl FnMut(Stamp)) -> Result<(), ReadFailure> {
         let read = |bytes: &mut [u8], at| self.read(bytes, at);
         sectors::stamps(self.seed.tag, from, self.capacity(), read, &mut each).map_err(|e| self.failed(e))?;
@@ -201,7 +204,8 @@ impl<'a> Window<'a> {
         Ok(Some(&self.bytes[from..from + len]))
     }
 
-    /// Searches for the first whole record from `at` on whose head, as it stands there, is `wanted`. Returns its position.
+    /// Searches for the first whole record from `at` on whose head, as it stands there, is `wanted`. Returns
+    /// its position.
     pub(crate) fn find(
         &mut self,
         mut at: u64,

@@ -17,13 +17,13 @@ pub(crate) struct GroupState<C: RaftTypeConfig> {
     /// The last entry, or `purged` if there is none after it.
     last: Option<LogIdOf<C>>,
     committed: Option<LogIdOf<C>>,
-    /// About what the entries weigh. A truncation or a purge reduces it in proportion to the number of entries, so that
-    /// they need not be read.
+    /// About what the entries weigh. A truncation or a purge reduces it in proportion to the number of
+    /// entries, so that they need not be read.
     weight: u64,
     /// The first entry of each leader id in the log.
     starts: VecDeque<LogIdOf<C>>,
-    /// All memberships in the log, because a truncation may make older ones the last two; and before them the last one that
-    /// was purged.
+    /// All memberships in the log, because a truncation may make older ones the last two; and before them the
+    /// last one that was purged.
     memberships: VecDeque<(LogIdOf<C>, Packed<MembershipOf<C>>)>,
 }
 

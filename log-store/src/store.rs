@@ -24,8 +24,8 @@ use crate::system::sync_dir;
 use crate::writer::Writer;
 use crate::{evidence, turnover};
 
-/// How many reads of entries are under way at the same time. After a start, thousands of groups read their logs, and each read takes a
-/// thread and memory.
+/// How many reads of entries are under way at the same time. After a start, thousands of groups read their
+/// logs, and each read takes a thread and memory.
 const READS_AT_ONCE: usize = 16;
 
 /// A shorter log never counts as old: to copy it to a new segment costs less than a snapshot.
@@ -35,14 +35,14 @@ const OLD_LOG_BYTES_MIN: u64 = 16 << 10;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogOptions {
-    /// The most bytes of a new segment file. Default 64 MiB, at least 1 MiB. Segments are smaller while the log is short,
-    /// and larger if a single write or the state of all groups needs it.
+    /// The most bytes of a new segment file. Default 64 MiB, at least 1 MiB. Segments are smaller while the
+    /// log is short, and larger if a single write or the state of all groups needs it.
     pub segment_bytes: u64,
     /// Whether a log that is missing is created. Default true.
     pub create_if_missing: bool,
-    /// Whether a log is [set back](LogStore::is_set_back) if the evidence of its end is missing. Default false, because release
-    /// 0.2.0 wrote none. Set it once [`LogStore::has_evidence`] was true for the directory: otherwise a log that loses its end
-    /// together with the evidence passes for a sound one.
+    /// Whether a log is [set back](LogStore::is_set_back) if the evidence of its end is missing. Default
+    /// false, because release 0.2.0 wrote none. Set it once [`LogStore::has_evidence`] was true for the
+    /// directory: otherwise a log that loses its end together with the evidence passes for a sound one.
     pub demand_evidence: bool,
 }
 
@@ -139,8 +139,8 @@ impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
-    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost writes opens too, and
-    /// [says so](Self::is_set_back). So does a log on a full disk.
+    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost
+    /// writes opens too, and [says so](Self::is_set_back). So does a log on a full disk.
     ///
     /// # Errors
     /// If the directory is in use, cannot be read, or does not hold what was written to it.
@@ -160,9 +160,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Self::start(writer)
     }
 
-    /// Opens the log in `dir` for reading. This changes, creates and removes nothing, so it works on a read-only file system.
-    /// The store shows what [`open`](Self::open) would find. Every write fails. Nobody can open the directory for writing until
-    /// the store is dropped.
+    /// Opens the log in `dir` for reading. This changes, creates and removes nothing, so it works on a
+    /// read-only file system. The store shows what [`open`](Self::open) would find. Every write fails. Nobody
+    /// can open the directory for writing until the store is dropped.
     ///
     /// # Errors
     /// As [`open`](Self::open), and if there is no log.
@@ -177,8 +177,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Ok(Self { handle: Arc::new(OpenStore { shared, thread: None, read_only, has_evidence }) })
     }
 
-    /// Removes the evidence of the log's end from `dir`, which must not be open. The directory is then as release 0.2.0 writes
-    /// it. That is durable when this returns. Stop [demanding](LogOptions::demand_evidence) the evidence first.
+    /// Removes the evidence of the log's end from `dir`, which must not be open. The directory is then as
+    /// release 0.2.0 writes it. That is durable when this returns. Stop
+    /// [demanding](LogOptions::demand_evidence) the evidence first.
     ///
     /// # Errors
     /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
@@ -204,7 +205,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Ok(Self { handle: Arc::new(OpenStore { shared, thread, read_only: None, has_evidence }) })
     }
 
-    /// The log of a group. A group that was never written to is empty. Only one [`RaftLogStorage`] of a group may write.
+    /// The log of a group. A group that was never written to is empty. Only one [`RaftLogStorage`] of a group
+    /// may write.
     ///
     /// [`RaftLogStorage`]: openraft_adapters::RaftLogStorage
     pub fn log(&self, group: u64) -> Arc<GroupLog<C>> {
@@ -213,8 +215,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Arc::new(GroupLog::new(self.handle.clone(), group))
     }
 
-    /// Removes the log of a group with its vote. Completes when this is durable. No core may use the log any more. The group
-    /// is then empty, as one that was never written to.
+    /// Removes the log of a group with its vote. Completes when this is durable. No core may use the log any
+    /// more. The group is then empty, as one that was never written to.
     ///
     /// # Errors
     /// If it could not be written.
@@ -224,23 +226,23 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Whether a part of the log is lost that may have held votes. The logs then return their votes as
-    /// [lost](openraft_adapters::engine::SavedVote::lost), and their nodes take no part in their clusters. Also true while the
-    /// store is [set back](Self::is_set_back).
+    /// [lost](openraft_adapters::engine::SavedVote::lost), and their nodes take no part in their clusters.
+    /// Also true while the store is [set back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {
         self.handle.shared.mark() != Mark::None
     }
 
-    /// Whether the store has lost writes that it had acknowledged: a start has found the log shorter than it was, a group has
-    /// saved a vote that is [set back](openraft_adapters::engine::SavedVote::set_back), or somebody has
-    /// [said so](Self::mark_set_back). All logs then return their votes as set back, also after a restart, and no file is
-    /// removed or used again. Only a vote that is [contradicted](openraft_adapters::engine::SavedVote::contradicted) is
-    /// returned as it is.
+    /// Whether the store has lost writes that it had acknowledged: a start has found the log shorter than it
+    /// was, a group has saved a vote that is [set back](openraft_adapters::engine::SavedVote::set_back), or
+    /// somebody has [said so](Self::mark_set_back). All logs then return their votes as set back, also after
+    /// a restart, and no file is removed or used again. Only a vote that is
+    /// [contradicted](openraft_adapters::engine::SavedVote::contradicted) is returned as it is.
     pub fn is_set_back(&self) -> bool {
         self.handle.shared.mark() == Mark::SetBack
     }
 
-    /// Marks the store as [set back](Self::is_set_back), because something that belongs to it has lost writes. Completes when
-    /// this is durable.
+    /// Marks the store as [set back](Self::is_set_back), because something that belongs to it has lost
+    /// writes. Completes when this is durable.
     ///
     /// # Errors
     /// If it could not be written.
@@ -248,8 +250,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::SetBack), Some(io))).await
     }
 
-    /// From now on, it does not matter that votes were lost, or that the store was set back: the directory belongs to a new
-    /// cluster, in which this node has not voted yet. Completes when this is durable.
+    /// From now on, it does not matter that votes were lost, or that the store was set back: the directory
+    /// belongs to a new cluster, in which this node has not voted yet. Completes when this is durable.
     ///
     /// # Errors
     /// If it could not be written.
@@ -257,14 +259,14 @@ impl<C: RaftTypeConfig> LogStore<C> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::None), Some(io))).await
     }
 
-    /// The damage that was found when the store was opened. That reads the newest segment and the headers of the others:
-    /// damaged entries in those are found when they are read.
+    /// The damage that was found when the store was opened. That reads the newest segment and the headers of
+    /// the others: damaged entries in those are found when they are read.
     pub fn damage(&self) -> &[Damage] {
         &self.handle.shared.damage
     }
 
-    /// Whether the directory had durable evidence of the log's end once it was open. [`open`](Self::open) writes it, so this is
-    /// false only for a directory without any that is on a full disk, or is only read.
+    /// Whether the directory had durable evidence of the log's end once it was open. [`open`](Self::open)
+    /// writes it, so this is false only for a directory without any that is on a full disk, or is only read.
     pub fn has_evidence(&self) -> bool {
         self.handle.has_evidence
     }
@@ -275,8 +277,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
         groups.values().filter(|group| !group.state.lock().is_new()).map(|group| group.id).collect()
     }
 
-    /// The groups that have entries in a segment before the last two, each with about how many bytes its log has. When they purge
-    /// these entries, old segments can be used again. Logs of less than 16 KiB are left out.
+    /// The groups that have entries in a segment before the last two, each with about how many bytes its log
+    /// has. When they purge these entries, old segments can be used again. Logs of less than 16 KiB are left
+    /// out.
     pub fn old_logs(&self) -> BTreeMap<u64, u64> {
         let groups: Vec<_> = self.handle.shared.groups.lock().values().cloned().collect();
         let (mut logs, mut newest) = (Vec::new(), 0);
@@ -307,8 +310,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         }
     }
 
-    /// The number of the round that is being written, waits for room, or has failed. While it stays the same, no write of any group
-    /// becomes durable.
+    /// The number of the round that is being written, waits for room, or has failed. While it stays the same,
+    /// no write of any group becomes durable.
     pub fn unfinished_round(&self) -> Option<u64> {
         Some(self.handle.shared.counters.unfinished.load(Relaxed)).filter(|number| *number > 0)
     }

@@ -1,4 +1,5 @@
-//! What a store on disk needs of the operating system. `openraft-storage-sled` uses it too. Not a public interface.
+//! What a store on disk needs of the operating system. `openraft-storage-sled` uses it too. Not a public
+//! interface.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -12,13 +13,14 @@ use rustix::io::Errno;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Runs `work` on tokio's blocking threads. It takes a box, because tokio's code would otherwise be compiled again for every
-/// kind of work.
+/// Runs `work` on tokio's blocking threads. It takes a box, because tokio's code would otherwise be compiled
+/// again for every kind of work.
 fn spawn(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
     runtime.spawn_blocking(work)
 }
 
-/// Runs a read of a disk, which may block, on tokio's blocking threads. Without a tokio runtime, runs it on this thread.
+/// Runs a read of a disk, which may block, on tokio's blocking threads. Without a tokio runtime, runs it on
+/// this thread.
 ///
 /// # Errors
 /// If the thread panicked, or the runtime is shut down.
@@ -36,8 +38,8 @@ pub async fn blocking<T: Send + 'static>(
     Ok(read.expect("a thread that did not panic has left its result"))
 }
 
-/// Options for reading and writing a file that holds the data of every client. If it is created, only its owner may open
-/// it from the first moment on. On systems other than Unix, the rules of the directory apply.
+/// Options for reading and writing a file that holds the data of every client. If it is created, only its
+/// owner may open it from the first moment on. On systems other than Unix, the rules of the directory apply.
 #[must_use]
 pub fn private_file() -> OpenOptions {
     let mut options = OpenOptions::new();
@@ -71,8 +73,8 @@ pub fn read_at(file: &File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()>
     Ok(())
 }
 
-/// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual mode. All that is
-/// created [inherits its owner](inherit_owner). A directory that exists stays as it is.
+/// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual
+/// mode. All that is created [inherits its owner](inherit_owner). A directory that exists stays as it is.
 ///
 /// # Errors
 /// If the system cannot create or sync it.
@@ -108,8 +110,8 @@ fn sync_name(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a file or directory that root has just created to the owner of the directory in which it is. Otherwise a node could not
-/// start after an operator has run a tool as root. Does nothing for other users.
+/// Gives a file or directory that root has just created to the owner of the directory in which it is.
+/// Otherwise a node could not start after an operator has run a tool as root. Does nothing for other users.
 #[cfg_attr(not(unix), allow(unused_variables))]
 pub fn inherit_owner(path: &Path) {
     #[cfg(unix)]
@@ -126,7 +128,8 @@ pub fn inherit_owner(path: &Path) {
     }
 }
 
-/// Whether an error says that the disk, or the share of it that this user may fill, has no room or no inode left.
+/// Whether an error says that the disk, or the share of it that this user may fill, has no room or no inode
+/// left.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -141,12 +144,13 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_full(error)
 }
 
-/// Whether the error of a read says that the data is damaged: the device cannot read it, or the file system has found a wrong
-/// checksum.
+/// Whether the error of a read says that the data is damaged: the device cannot read it, or the file system
+/// has found a wrong checksum.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     #[cfg(unix)]
     return match Errno::from_io_error(error) {
-        // Linux has these for errors of the medium, of a device's integrity data, and of a file system's records.
+        // Linux has these for errors of the medium, of a device's integrity data, and of a file system's
+        // records.
         #[cfg(target_os = "linux")]
         Some(Errno::NODATA | Errno::ILSEQ | Errno::UCLEAN) => true,
         errno => matches!(errno, Some(Errno::IO | Errno::BADMSG)),
@@ -156,8 +160,8 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     return error.raw_os_error() == Some(23);
 }
 
-/// Whether the file system of `file` needs new blocks for every write, also over data that exists. XFS needs them only for files
-/// that were cloned, and says so before it takes the write.
+/// Whether the file system of `file` needs new blocks for every write, also over data that exists. XFS needs
+/// them only for files that were cloned, and says so before it takes the write.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub(crate) fn copies_on_write(file: &File) -> bool {
     #[cfg(target_os = "linux")]
@@ -180,8 +184,8 @@ pub(crate) fn room(file: &File) -> Option<u64> {
     return None;
 }
 
-/// Does `work`, which may block, without waiting for it: on tokio's blocking threads, or on this thread if there is no tokio
-/// runtime. When the runtime is shut down, `work` may be dropped.
+/// Does `work`, which may block, without waiting for it: on tokio's blocking threads, or on this thread if
+/// there is no tokio runtime. When the runtime is shut down, `work` may be dropped.
 pub fn in_background(work: impl FnOnce() + Send + 'static) {
     match Handle::try_current() {
         Ok(runtime) => drop(spawn(&runtime, Box::new(work))),
@@ -200,25 +204,26 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Makes the next reads of `file` ask the device, and not the system's page cache.
 ///
-/// If the device fails to write a page, Linux reports this once, and then treats the cached page as written. The page
-/// can still be read, and a later sync succeeds without writing it (Rebello et al., "Can Applications Recover from
-/// fsync Failures?", USENIX ATC 2020). So a node that is started again could read data that the next power failure
-/// removes. To prevent this, a start calls this for each file before it reads it.
+/// If the device fails to write a page, Linux reports this once, and then treats the cached page as written.
+/// The page can still be read, and a later sync succeeds without writing it (Rebello et al., "Can
+/// Applications Recover from fsync Failures?", USENIX ATC 2020). So a node that is started again could read
+/// data that the next power failure removes. To prevent this, a start calls this for each file before it
+/// reads it.
 ///
 /// # Errors
 /// If the device fails to write the changed pages of the file.
 pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
     if let Err(error) = file.sync_all() {
-        // The write that failed may be one of an earlier process. The system reports each failure only once, so a second
-        // call shows whether the device works now.
+        // The write that failed may be one of an earlier process. The system reports each failure only once,
+        // so a second call shows whether the device works now.
         tracing::warn!(path = %path.display(), %error, "the disk has failed to write data");
         file.sync_all()?;
     }
     drop_cached(file)
 }
 
-/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this. Linux also begins to
-/// write the changed ones.
+/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this. Linux also
+/// begins to write the changed ones.
 ///
 /// # Errors
 /// If the file is a pipe, or the like.
@@ -229,8 +234,8 @@ pub fn drop_cached(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the system read and cache `file` page by page. Linux reads ahead in larger units, and one damaged block makes its whole
-/// unit unreadable for as long as this is cached.
+/// Makes the system read and cache `file` page by page. Linux reads ahead in larger units, and one damaged
+/// block makes its whole unit unreadable for as long as this is cached.
 pub(crate) fn cache_single_pages(file: &File) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random)?;

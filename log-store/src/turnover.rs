@@ -1,10 +1,12 @@
 //! The change from a full segment to the next one.
 //!
-//! The full segment ends with the points of its entries, and the next one begins with all that a start needs of every
-//! group. So a start reads only the newest segment, and every older one is needed for its live entries alone.
+//! The full segment ends with the points of its entries, and the next one begins with all that a start needs
+//! of every group. So a start reads only the newest segment, and every older one is needed for its live
+//! entries alone.
 //!
-//! A group that writes seldom could keep an old segment for a few entries. So these are copied to the new segment, if they
-//! take less than a [`SPARSE`]th of their own, and if the log takes much more room than its live entries.
+//! A group that writes seldom could keep an old segment for a few entries. So these are copied to the new
+//! segment, if they take less than a [`SPARSE`]th of their own, and if the log takes much more room than its
+//! live entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +29,8 @@ use crate::writer::{Moved, Writer};
 
 /// The smallest segment.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Live entries are copied out of a segment if its size is more than this many times theirs. So each copied byte frees
-/// at least this many.
+/// Live entries are copied out of a segment if its size is more than this many times theirs. So each copied
+/// byte frees at least this many.
 const SPARSE: u64 = 16;
 /// How many times the room of the live entries the log may take before entries are copied.
 const ROOM: u64 = 4;
@@ -39,7 +41,8 @@ const MOVED_BYTES: usize = 256 << 10;
 type Copied<C> = (Arc<Group<C>>, Draft<Vec<u8>>);
 
 impl<C: RaftTypeConfig> Writer<C> {
-    /// Begins a segment that has room for records of `len` bytes. They are written together with its first records.
+    /// Begins a segment that has room for records of `len` bytes. They are written together with its first
+    /// records.
     pub(crate) fn next_segment(&mut self, len: usize) -> Result<(), Halt> {
         self.store_points()?;
         self.journal.release();
@@ -127,8 +130,8 @@ impl<C: RaftTypeConfig> Writer<C> {
         let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
         let mut left = new_bytes / SPARSE;
         let mut chosen = Vec::new();
-        // The oldest first, because the others may still be purged. The newest one must stay until its successor is
-        // durable.
+        // The oldest first, because the others may still be purged. The newest one must stay until its
+        // successor is durable.
         for (number, segment) in &self.journal.segments {
             let bytes = bytes(segment);
             if Some(*number) != self.journal.newest && bytes < segment.file.len() / SPARSE && bytes <= left {

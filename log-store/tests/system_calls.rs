@@ -1,7 +1,8 @@
-//! What the store asks of the real system. The tests of power failures run on a disk in memory, and cannot see this.
+//! What the store asks of the real system. The tests of power failures run on a disk in memory, and cannot
+//! see this.
 //!
-//! These tests start processes, which hold the open files of their parent for a moment. So they are a program of their own: in
-//! another one, they would keep the stores of other tests locked.
+//! These tests start processes, which hold the open files of their parent for a moment. So they are a program
+//! of their own: in another one, they would keep the stores of other tests locked.
 #![cfg(target_os = "linux")]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -31,8 +32,9 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Runs the test `name` once more under `strace`, not as root, where it does `work` in a directory with this `mode`. Returns the
-/// writes and syncs of each thread, or `None` in the traced process and on a developer's machine without `strace`.
+/// Runs the test `name` once more under `strace`, not as root, where it does `work` in a directory with this
+/// `mode`. Returns the writes and syncs of each thread, or `None` in the traced process and on a developer's
+/// machine without `strace`.
 fn trace(name: &str, mode: u32, work: fn(&Path)) -> Option<Vec<Vec<String>>> {
     if let Some(dir) = std::env::var_os(TRACED) {
         work(Path::new(&dir));

@@ -1,7 +1,7 @@
 //! Runs the same work for many groups or nodes at a time.
 //!
-//! The futures are boxed, so that the code which drives them is compiled once here, and not for each kind of work in each
-//! application.
+//! The futures are boxed, so that the code which drives them is compiled once here, and not for each kind of
+//! work in each application.
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;

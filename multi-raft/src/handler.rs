@@ -1,7 +1,8 @@
 //! `GroupRequestHandler`: answers the requests of other nodes about this node's groups.
 //!
-//! Two groups may have the same number. So an answer speaks only of the group whose id the question names. And "you are no member"
-//! makes the other node delete its data, so only a leader says it, after a quorum has confirmed that it leads.
+//! Two groups may have the same number. So an answer speaks only of the group whose id the question names.
+//! And "you are no member" makes the other node delete its data, so only a leader says it, after a quorum has
+//! confirmed that it leads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -56,7 +57,8 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             return not_now(format!("the store of node {me} was set back, so it does not know its groups"));
         }
         if let GroupQuestion::Alive { led } = request.question {
-            // A node that names no group asks whether it should wake its leaders. Their messages would only pile up here.
+            // A node that names no group asks whether it should wake its leaders. Their messages would only
+            // pile up here.
             if led.is_empty() && self.disk_is_stuck.load(Ordering::Relaxed) {
                 return not_now(format!("the disk of node {me} is stuck"));
             }
@@ -66,7 +68,8 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             return refused(format!("this is node {me} itself: give the address of another member"));
         }
         if request.question == GroupQuestion::Destroyed {
-            // A message without an id is ignored. It is answered with `Done`, so that the sender does not repeat it.
+            // A message without an id is ignored. It is answered with `Done`, so that the sender does not
+            // repeat it.
             let Some(group_id) = request.group_id else {
                 return GroupReply::Done { group_id: ClusterId::default() };
             };

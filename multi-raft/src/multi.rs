@@ -1,4 +1,5 @@
-//! `MultiRaft`: the handle to the groups of one node. Each call passes its work on to `lifecycle` or `upkeep`.
+//! `MultiRaft`: the handle to the groups of one node. Each call passes its work on to `lifecycle` or
+//! `upkeep`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +23,8 @@ use crate::upkeep;
 use crate::upkeep::leaders;
 use crate::upkeep::survey::SurveyCache;
 
-/// The groups of one node. Cheap to clone; all clones are the same. When the last clone is dropped, all replicas stop.
+/// The groups of one node. Cheap to clone; all clones are the same. When the last clone is dropped, all
+/// replicas stop.
 pub struct MultiRaft<C: RaftTypeConfig> {
     inner: Arc<Replicas<C>>,
     founder: Arc<Founder<C>>,
@@ -42,9 +44,10 @@ impl<C: RaftTypeConfig> fmt::Debug for MultiRaft<C> {
 }
 
 impl<C: RaftTypeConfig> MultiRaft<C> {
-    /// Starts the groups of which the store has a replica. A replica that cannot be started does not prevent the others from
-    /// starting; see [`groups`](Self::groups). One that has lost its snapshot starts later, when another member has sent one.
-    /// [`lead`](Self::lead), [`join`](Self::join) and [`create`](Self::create) wait for that.
+    /// Starts the groups of which the store has a replica. A replica that cannot be started does not prevent
+    /// the others from starting; see [`groups`](Self::groups). One that has lost its snapshot starts later,
+    /// when another member has sent one. [`lead`](Self::lead), [`join`](Self::join) and
+    /// [`create`](Self::create) wait for that.
     ///
     /// # Errors
     /// If the store cannot say which groups there are, or the network carries only one.
@@ -68,17 +71,19 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         Ok(Self { inner, founder })
     }
 
-    /// Creates the group `group` with this node as its only member, and waits until it leads. If this node has a replica of
-    /// the group already, returns that one. So a program may call this at every start.
+    /// Creates the group `group` with this node as its only member, and waits until it leads. If this node
+    /// has a replica of the group already, returns that one. So a program may call this at every start.
     ///
-    /// Before it creates the group, the node asks the other [members of its cluster](MultiParts::members) whether they have one with
-    /// this number. It waits at most a second for those that do not answer. If only they have the group, this creates a twin: an
-    /// empty group with the same number and another id. A twin does no harm to the first group. [`destroy`](Self::destroy) it, and
-    /// [`join`](Self::join) the first.
+    /// Before it creates the group, the node asks the other [members of its cluster](MultiParts::members)
+    /// whether they have one with this number. It waits at most a second for those that do not answer. If
+    /// only they have the group, this creates a twin: an empty group with the same number and another id. A
+    /// twin does no harm to the first group. [`destroy`](Self::destroy) it, and [`join`](Self::join) the
+    /// first.
     ///
     /// # Errors
-    /// [`GroupError::Exists`] if another member has the group or is creating it, or if this node has left it and is not alone in
-    /// its cluster. Of two nodes that call this at the same time, one gets this error. For the others, see [`GroupError`].
+    /// [`GroupError::Exists`] if another member has the group or is creating it, or if this node has left it
+    /// and is not alone in its cluster. Of two nodes that call this at the same time, one gets this error.
+    /// For the others, see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
@@ -86,13 +91,14 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.founder.lead(&self.inner, group).await
     }
 
-    /// Creates the group `group` with these voters. Call it on each of them, with the same list, in any order. It returns when the
-    /// group has as many voters as the list. This may take any time, because all listed nodes must run: use a timeout of your own.
-    /// If this node has a replica of the group already, it returns that one at once. So a program may call this at every start.
+    /// Creates the group `group` with these voters. Call it on each of them, with the same list, in any
+    /// order. It returns when the group has as many voters as the list. This may take any time, because all
+    /// listed nodes must run: use a timeout of your own. If this node has a replica of the group already, it
+    /// returns that one at once. So a program may call this at every start.
     ///
-    /// The [`preferred_leader`](crate::preferred_leader) [leads](Self::lead) the new group, and the others [join](Self::join) it. It does so only after all
-    /// others have answered that they have no replica. So a node that has lost its disk does not create a second group while
-    /// another listed node has the first.
+    /// The [`preferred_leader`](crate::preferred_leader) [leads](Self::lead) the new group, and the others
+    /// [join](Self::join) it. It does so only after all others have answered that they have no replica. So a
+    /// node that has lost its disk does not create a second group while another listed node has the first.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -107,17 +113,19 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         creation::create(&self.inner, &self.founder, group, voters).await
     }
 
-    /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough. Returns when the
-    /// replica has received the membership; it becomes a voter by itself as soon as it has caught up. This may take any time,
-    /// for example while no member runs: use a timeout of your own. [`groups`](Self::groups) says what the replica waits for.
-    /// If this node has a replica of the group already, returns that one. But if that one knows none of `members`, and they say
-    /// that it is no member any more, a new replica takes its place.
+    /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough.
+    /// Returns when the replica has received the membership; it becomes a voter by itself as soon as it has
+    /// caught up. This may take any time, for example while no member runs: use a timeout of your own.
+    /// [`groups`](Self::groups) says what the replica waits for. If this node has a replica of the group
+    /// already, returns that one. But if that one knows none of `members`, and they say that it is no member
+    /// any more, a new replica takes its place.
     ///
     /// # Errors
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave) ends this.
+    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave)
+    /// ends this.
     pub async fn join(&self, group: u64, members: Vec<C::Node>) -> Result<Raft<C>, GroupError> {
         joining::join(&self.inner, group, members, JoinAs::Voter).await
     }
@@ -133,14 +141,16 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         joining::join(&self.inner, group, members, JoinAs::Learner).await
     }
 
-    /// Removes this node from the group, and then its replica with all data. It may join again, as a new replica. The last
-    /// voter cannot leave: [`destroy`](Self::destroy) the group instead.
+    /// Removes this node from the group, and then its replica with all data. It may join again, as a new
+    /// replica. The last voter cannot leave: [`destroy`](Self::destroy) the group instead.
     ///
-    /// If the replica had asked to join shortly before, such a request may arrive late. The node sees to it for half a minute that
-    /// the group does not keep it for that. If the node dies meanwhile, it may stay in the membership as a learner: remove it there.
+    /// If the replica had asked to join shortly before, such a request may arrive late. The node sees to it
+    /// for half a minute that the group does not keep it for that. If the node dies meanwhile, it may stay in
+    /// the membership as a learner: remove it there.
     ///
     /// # Errors
-    /// See [`GroupError`]. After [`GroupError::Timeout`], the replica still runs, and may have been removed from the membership.
+    /// See [`GroupError`]. After [`GroupError::Timeout`], the replica still runs, and may have been removed
+    /// from the membership.
     ///
     /// # Cancellation
     /// If the future is dropped, the node leaves anyway.
@@ -148,8 +158,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         leaving::leave(&self.inner, group).await
     }
 
-    /// Ends the whole group and removes its data on all nodes. Its number is refused from then on. Nodes that do not run now
-    /// remove their replica when they run again. Another group with the same number is not affected, and they may still join it.
+    /// Ends the whole group and removes its data on all nodes. Its number is refused from then on. Nodes that
+    /// do not run now remove their replica when they run again. Another group with the same number is not
+    /// affected, and they may still join it.
     ///
     /// # Errors
     /// See [`GroupError`]. After [`GroupError::Timeout`], the group may have ended.
@@ -160,16 +171,18 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         leaving::destroy(&self.inner, group).await
     }
 
-    /// Drops this node's replica of a group in whatever state it is: running, stopped, or failed at its start. Unlike
-    /// [`leave`](Self::leave), this needs no leader. For the group it is as if this node had lost its disk: **without this voter,
-    /// it may have no majority.**
+    /// Drops this node's replica of a group in whatever state it is: running, stopped, or failed at its
+    /// start. Unlike [`leave`](Self::leave), this needs no leader. For the group it is as if this node had
+    /// lost its disk: **without this voter, it may have no majority.**
     ///
-    /// The replica may be the last copy. So `keep` gets its log and its snapshots after it has stopped, and they are removed only
-    /// if that succeeds. Returns what `keep` returns. The node then asks the group to remove the replica from its membership, for an
-    /// hour at most or until it restarts. After that removal, the node may join again.
+    /// The replica may be the last copy. So `keep` gets its log and its snapshots after it has stopped, and
+    /// they are removed only if that succeeds. Returns what `keep` returns. The node then asks the group to
+    /// remove the replica from its membership, for an hour at most or until it restarts. After that removal,
+    /// the node may join again.
     ///
     /// # Errors
-    /// [`GroupError::Refused`] with the error of `keep`: then the replica is started again. For the others, see [`GroupError`].
+    /// [`GroupError::Refused`] with the error of `keep`: then the replica is started again. For the others,
+    /// see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the replica is dropped anyway.
@@ -200,16 +213,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.inner.lock().statuses()
     }
 
-    /// A number that grows when a replica of this node starts or stops, when it learns of another leader or membership, and when one
-    /// of its followers begins or ceases to answer. Writes do not change it. If your program looks at all groups regularly, read
-    /// this first: while it stays the same, you need not look again.
+    /// A number that grows when a replica of this node starts or stops, when it learns of another leader or
+    /// membership, and when one of its followers begins or ceases to answer. Writes do not change it. If your
+    /// program looks at all groups regularly, read this first: while it stays the same, you need not look
+    /// again.
     pub fn revision(&self) -> u64 {
         self.inner.revision(&self.inner.lock())
     }
 
-    /// Hands over the groups that this node leads and another one [should lead](crate::preferred_leader), if that one answers, has the
-    /// whole log and is not [undialled](MultiParts::undialled). Returns how many groups have another leader now. With
-    /// [`MultiParts::spread_leaders`], nodes do this by themselves.
+    /// Hands over the groups that this node leads and another one [should lead](crate::preferred_leader), if
+    /// that one answers, has the whole log and is not [undialled](MultiParts::undialled). Returns how many
+    /// groups have another leader now. With [`MultiParts::spread_leaders`], nodes do this by themselves.
     ///
     /// # Cancellation
     /// If the future is dropped, some groups may still get another leader.
@@ -217,8 +231,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         leaders::spread_now(&self.inner).await
     }
 
-    /// Tells all groups the present address of this node, if they know another one. Call this after a start at a new address,
-    /// once other nodes reach this one there.
+    /// Tells all groups the present address of this node, if they know another one. Call this after a start
+    /// at a new address, once other nodes reach this one there.
     pub async fn tell_address(&self) {
         let running: Vec<_> = self.inner.lock().running.values().cloned().collect();
         for_each(running, |running| {

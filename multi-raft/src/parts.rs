@@ -17,17 +17,19 @@ pub(crate) const OWN_GROUP: u64 = 0;
 /// How long an idle group rests.
 pub const REST_MS: u64 = 240_000;
 
-/// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must be as durable as
-/// the log: the node also lets idle groups take one, and then purges their logs.
+/// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must
+/// be as durable as the log: the node also lets idle groups take one, and then purges their logs.
 pub type StateMachines<C> =
     Box<dyn Fn(u64, Arc<dyn SnapshotStore<C>>) -> Box<dyn RaftStateMachine<C>> + Send + Sync>;
 
-/// The network of a node with several groups. Every type that implements these two traits implements this one.
+/// The network of a node with several groups. Every type that implements these two traits implements this
+/// one.
 pub trait MultiNetwork<C: RaftTypeConfig>: RaftNetworkFactory<C> + GroupNetwork<C> {}
 
 impl<C: RaftTypeConfig, T: RaftNetworkFactory<C> + GroupNetwork<C>> MultiNetwork<C> for T {}
 
-/// The parts that all groups of a node share. Begin with [`new`](MultiParts::new), and change what must be different.
+/// The parts that all groups of a node share. Begin with [`new`](MultiParts::new), and change what must be
+/// different.
 #[non_exhaustive]
 pub struct MultiParts<C: RaftTypeConfig> {
     /// The id of this node.
@@ -44,34 +46,39 @@ pub struct MultiParts<C: RaftTypeConfig> {
     pub state_machine: StateMachines<C>,
     /// The name of the cluster of nodes. Nodes with different names refuse each other. Default "openraft".
     pub cluster_name: String,
-    /// The configuration of every group. By default, idle groups rest for four minutes ([`Config::rest_ms`]): they exchange next to
-    /// nothing. The nodes watch each other instead.
+    /// The configuration of every group. By default, idle groups rest for four minutes ([`Config::rest_ms`]):
+    /// they exchange next to nothing. The nodes watch each other instead.
     pub config: Config,
-    /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait: their messages would delay
-    /// each other until no leader could stay.
+    /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait:
+    /// their messages would delay each other until no leader could stay.
     pub campaigns_at_once: usize,
-    /// How many heartbeats the groups that this node leads may send in a second, before they leave out notices of commits and idle ones
-    /// rest early. Default 1,000.
+    /// How many heartbeats the groups that this node leads may send in a second, before they leave out
+    /// notices of commits and idle ones rest early. Default 1,000.
     pub heartbeats_per_second: u32,
-    /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in `config`.
+    /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in
+    /// `config`.
     pub budget: SharedBudget,
-    /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it has led them for five
-    /// minutes. Set it on all nodes. Default: no. See also [`MultiRaft::spread_leaders`](crate::MultiRaft::spread_leaders).
+    /// Whether this node hands over groups that [another node should lead](crate::preferred_leader), once it
+    /// has led them for five minutes. Set it on all nodes. Default: no. See also
+    /// [`MultiRaft::spread_leaders`](crate::MultiRaft::spread_leaders).
     pub spread_leaders: bool,
-    /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group, and all replicas
-    /// [avoid them](openraft_core::Raft::avoid_as_leaders). It must not block. Default: none.
+    /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group, and all
+    /// replicas [avoid them](openraft_core::Raft::avoid_as_leaders). It must not block. Default: none.
     pub undialled: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>,
-    /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others follow it some seconds
-    /// later. So one order of an operator raises all. Default: always the first version.
+    /// Returns the version that the cluster of nodes has now. A new group begins with it, and the others
+    /// follow it some seconds later. So one order of an operator raises all. Default: always the first
+    /// version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
-    /// Returns the nodes of the cluster, or `None` while this node does not know them yet. [`MultiRaft::lead`](crate::MultiRaft::lead) asks them before it
-    /// creates a group. Default: no nodes, so that `lead` takes every group for new of which this node has no replica.
+    /// Returns the nodes of the cluster, or `None` while this node does not know them yet.
+    /// [`MultiRaft::lead`](crate::MultiRaft::lead) asks them before it creates a group. Default: no nodes, so
+    /// that `lead` takes every group for new of which this node has no replica.
     #[allow(clippy::type_complexity)]
     pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,
-    /// With this, a leader checks that a node answers at its address before it writes the address into the membership. The
-    /// network must connect only to the address that it is given. The function formats an address for messages.
+    /// With this, a leader checks that a node answers at its address before it writes the address into the
+    /// membership. The network must connect only to the address that it is given. The function formats an
+    /// address for messages.
     #[allow(clippy::type_complexity)]
     pub probe: Option<(Arc<dyn RaftNetworkFactory<C>>, fn(&C::Node) -> String)>,
 }

@@ -52,7 +52,8 @@ pub(crate) fn is_inquiry<NID: NodeId, N: Node>(request: &GroupRequest<NID, N>) -
         && request.group_id.is_none()
 }
 
-/// Whether this answer to an [`inquiry`] shows that the node has a replica. Release 0.2.0 names the leader if it does not lead.
+/// Whether this answer to an [`inquiry`] shows that the node has a replica. Release 0.2.0 names the leader if
+/// it does not lead.
 pub(crate) fn has_replica<N: Node>(reply: &GroupReply<N>) -> bool {
     matches!(
         reply,
@@ -123,7 +124,8 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         }
     }
 
-    /// Sends each request to its node, all at the same time. Returns the answers in the same order: `None` where there is none.
+    /// Sends each request to its node, all at the same time. Returns the answers in the same order: `None`
+    /// where there is none.
     pub(crate) async fn ask_all(
         self,
         requests: Vec<AddressedRequest<C>>,
@@ -155,8 +157,9 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         self.ask(of, inquiry(group, self.parts.node_id, &self.parts.cluster_name), within).await.ok()
     }
 
-    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none: that node may have another
-    /// group with this number. If none of `members` gives such an answer, asks the rest of the cluster.
+    /// Returns the answer of the leader, or of a node that knows the end of the group. A refusal is none:
+    /// that node may have another group with this number. If none of `members` gives such an answer, asks the
+    /// rest of the cluster.
     pub(crate) async fn ask_members(
         self,
         mut members: Vec<Addressee<C>>,

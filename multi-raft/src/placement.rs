@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// For each group, the nodes that have a replica. The first one should lead.
 pub type Placement<NID> = BTreeMap<u64, Vec<NID>>;
 
-/// The voter that should lead a group. If all groups have the same voters and consecutive numbers, each voter leads the same number
-/// of them. The result depends on the group alone, so the nodes need not agree on it.
+/// The voter that should lead a group. If all groups have the same voters and consecutive numbers, each voter
+/// leads the same number of them. The result depends on the group alone, so the nodes need not agree on it.
 ///
 /// ```
 /// use std::collections::BTreeSet;
@@ -21,9 +21,10 @@ pub fn preferred_leader<NID: Copy>(group: u64, voters: &BTreeSet<NID>) -> Option
     voters.iter().nth(usize::try_from(at).ok()?).copied()
 }
 
-/// Distributes the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every node, if there are
-/// fewer nodes), all nodes have about the same number of replicas, and all lead about the same number of groups. As many
-/// replicas as possible stay where they are. A new group has no nodes in `before`.
+/// Distributes the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every
+/// node, if there are fewer nodes), all nodes have about the same number of replicas, and all lead about the
+/// same number of groups. As many replicas as possible stay where they are. A new group has no nodes in
+/// `before`.
 ///
 /// ```
 /// use std::collections::{BTreeMap, BTreeSet};

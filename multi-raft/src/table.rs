@@ -71,8 +71,8 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         self.starts_and_stops += 1;
     }
 
-    /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must stay for this: a
-    /// replica that was never admitted leaves no trace.
+    /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
+    /// stay for this: a replica that was never admitted leaves no trace.
     pub(crate) fn remember(&mut self, group: u64, record: GroupRecord<C::Node>) -> bool {
         self.failed.remove(&group);
         match (&record.stage, record.group_id) {

@@ -15,11 +15,11 @@ pub struct HttpOptions {
     pub form_timeout: Duration,
     /// The first pause after a failed attempt; it doubles with each further failure. Default 50 ms.
     pub backoff_min: Duration,
-    /// The longest pause between attempts to reach a peer that is down. When the peer is back, it takes about this long
-    /// at most until this node notices. Default 500 ms.
+    /// The longest pause between attempts to reach a peer that is down. When the peer is back, it takes about
+    /// this long at most until this node notices. Default 500 ms.
     pub backoff_max: Duration,
-    /// The shortest pause after a peer has refused this node for a reason that does not go away by itself. The longest
-    /// is twice as long. Default 1 s.
+    /// The shortest pause after a peer has refused this node for a reason that does not go away by itself.
+    /// The longest is twice as long. Default 1 s.
     pub refused_backoff: Duration,
     /// How often the client checks that the peer still answers on an open connection. Default 1 s.
     pub keep_alive_interval: Duration,
@@ -61,13 +61,14 @@ impl Default for HttpOptions {
 /// The limits and timeouts of the server.
 #[derive(Clone, Debug)]
 pub struct ServerLimits {
-    /// How many connections of peers and clients may be open at the same time. Default 800, which fits the usual limit of
-    /// 1,024 open files.
+    /// How many connections of peers and clients may be open at the same time. Default 800, which fits the
+    /// usual limit of 1,024 open files.
     ///
-    /// A quarter of them, but at most 96, is kept for peers. A client that finds no place is answered with 503.
+    /// A quarter of them, but at most 96, is kept for peers. A client that finds no place is answered
+    /// with 503.
     pub max_connections: usize,
-    /// How long a client may take to send a request's head, and how long a connection may stay idle in HTTP/1.1.
-    /// Default 30 s.
+    /// How long a client may take to send a request's head, and how long a connection may stay idle in
+    /// HTTP/1.1. Default 30 s.
     pub header_timeout: Duration,
     /// How long the requests of clients may still run after the server was told to stop. Default 5 s.
     pub drain_timeout: Duration,
@@ -77,12 +78,13 @@ pub struct ServerLimits {
     pub snapshot_idle_timeout: Duration,
     /// The largest append message accepted, in bytes. Default 128 MiB.
     pub max_append_bytes: u32,
-    /// How many appends of one stream may wait for their answer. With more, the server stops reading from the stream
-    /// until some are answered. Default 1,024.
+    /// How many appends of one stream may wait for their answer. With more, the server stops reading from the
+    /// stream until some are answered. Default 1,024.
     pub max_appends_in_flight: usize,
     /// The same for the votes, heartbeats and other control messages of one peer. Default 1,024.
     pub max_control_in_flight: usize,
-    /// How often the server checks that the other side still answers on an open HTTP/2 connection. Default 5 s.
+    /// How often the server checks that the other side still answers on an open HTTP/2 connection. Default 5
+    /// s.
     pub keep_alive_interval: Duration,
     /// How long that answer may take before the connection is closed. Default 10 s.
     pub keep_alive_timeout: Duration,
@@ -111,7 +113,8 @@ impl Default for ServerLimits {
     }
 }
 
-/// The largest HTTP/2 frame that is accepted, in bytes. It is large, so that a large message needs few of them.
+/// The largest HTTP/2 frame that is accepted, in bytes. It is large, so that a large message needs few of
+/// them.
 pub(crate) const HTTP2_FRAME_BYTES: u32 = 256 * 1024;
 /// The largest frame of this crate without entries or snapshot content, in bytes.
 pub(crate) const MAX_SMALL_FRAME_BYTES: u32 = 64 * 1024;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// Reads `file`, which may also be a pipe. It stops after `max_bytes`, so a wrong path to a disk image or a device is refused
-/// at once.
+/// Reads `file`, which may also be a pipe. It stops after `max_bytes`, so a wrong path to a disk image or a
+/// device is refused at once.
 ///
 /// # Errors
 /// A sentence that names the file, if it cannot be read or is larger.

@@ -14,13 +14,15 @@ use tokio::time::Instant;
 
 use crate::wire::StreamKind;
 
-/// A [`Distribution`] has this many buckets. The last one begins at 2^30: in microseconds, that is 18 minutes.
+/// A [`Distribution`] has this many buckets. The last one begins at 2^30: in microseconds, that is 18
+/// minutes.
 const BUCKETS: usize = 32;
-/// For how many different reasons a peer's refusals are counted separately. The peer chooses their text, so there must
-/// be a limit.
+/// For how many different reasons a peer's refusals are counted separately. The peer chooses their text, so
+/// there must be a limit.
 const REASONS_MAX: usize = 16;
 
-/// What this node sends to its peers. Clones are handles to the same counters, which begin at 0 when the network is created.
+/// What this node sends to its peers. Clones are handles to the same counters, which begin at 0 when the
+/// network is created.
 #[derive(Clone)]
 pub struct Traffic<NID>(Arc<Mutex<LiteMap<NID, Arc<Counters>>>>);
 
@@ -63,8 +65,8 @@ pub struct PeerTraffic {
     pub append: LaneTraffic,
     /// Snapshots. [`SnapshotTransfers`](crate::SnapshotTransfers) says how far each one is.
     pub snapshot: LaneTraffic,
-    /// How often the peer refused this node or one of its messages, by reason. After 16 reasons, all others are counted under
-    /// `other reasons`.
+    /// How often the peer refused this node or one of its messages, by reason. After 16 reasons, all others
+    /// are counted under `other reasons`.
     pub refusals: BTreeMap<String, u64>,
 }
 
@@ -106,15 +108,15 @@ impl Distribution {
         self.sum
     }
 
-    /// The largest value of each bucket, and how many values are in it. The last bucket has no largest value, which is given
-    /// as `u64::MAX`.
+    /// The largest value of each bucket, and how many values are in it. The last bucket has no largest value,
+    /// which is given as `u64::MAX`.
     pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
         let largest = |bucket| if bucket == BUCKETS - 1 { u64::MAX } else { 1u64 << bucket };
         self.counts.iter().enumerate().map(move |(bucket, count)| (largest(bucket), *count))
     }
 
-    /// The largest value of the bucket that contains this part of all values, counted from the smallest: 0.5 gives the median,
-    /// at most doubled. `None` if there were no values.
+    /// The largest value of the bucket that contains this part of all values, counted from the smallest: 0.5
+    /// gives the median, at most doubled. `None` if there were no values.
     pub fn quantile(&self, part: f64) -> Option<u64> {
         let wanted = (self.count() as f64 * part.clamp(0.0, 1.0)).ceil().max(1.0) as u64;
         let mut seen = 0;
@@ -213,7 +215,8 @@ impl StreamCounters {
         self.answers.add_time(after);
     }
 
-    /// The connection has taken `bytes`, in which so many messages begin. The oldest one has waited since `oldest`.
+    /// The connection has taken `bytes`, in which so many messages begin. The oldest one has waited since
+    /// `oldest`.
     pub(crate) fn wrote(&self, bytes: usize, messages: u64, oldest: Option<Instant>) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if let Some(oldest) = oldest {

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// How often the log says how far a transfer is.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// With a limited rate, a chunk is at most what may be sent in this time, so that other messages do not wait long for it.
+/// With a limited rate, a chunk is at most what may be sent in this time, so that other messages do not wait
+/// long for it.
 const CHUNK_TIME: Duration = Duration::from_millis(20);
 const MIN_CHUNK_BYTES: u64 = 16 * 1024;
 
@@ -30,17 +31,17 @@ const MIN_CHUNK_BYTES: u64 = 16 * 1024;
 pub struct SnapshotLimits {
     /// How many snapshots this node sends at the same time. Default 4, at least 1. Others wait.
     pub max_sending: usize,
-    /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are told to ask again
-    /// later, before they open their snapshot.
+    /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are told
+    /// to ask again later, before they open their snapshot.
     pub max_receiving: usize,
-    /// How many bytes per second this node sends, for all its snapshots together. Default 100 MiB, at least 64 KiB. `None`:
-    /// no limit.
+    /// How many bytes per second this node sends, for all its snapshots together. Default 100 MiB, at least
+    /// 64 KiB. `None`: no limit.
     pub max_bytes_per_second: Option<u64>,
-    /// How long after a break the transfer of a snapshot can continue where it was. Default 5 minutes. The receiver keeps
-    /// what it has for this long, and the sender tries for this long to reach it again.
+    /// How long after a break the transfer of a snapshot can continue where it was. Default 5 minutes. The
+    /// receiver keeps what it has for this long, and the sender tries for this long to reach it again.
     pub resume_within: Duration,
-    /// How many bytes of broken transfers a receiver keeps. Default 64 GiB. What does not fit is deleted at once, and its
-    /// transfer begins again.
+    /// How many bytes of broken transfers a receiver keeps. Default 64 GiB. What does not fit is deleted at
+    /// once, and its transfer begins again.
     pub max_kept_bytes: u64,
 }
 
@@ -56,9 +57,9 @@ impl Default for SnapshotLimits {
     }
 }
 
-/// The snapshots that a node sends and receives, with their limits. Clones are handles to the same value. Give one value to
-/// the network ([`HttpNetwork::with_transfers`](crate::HttpNetwork::with_transfers)) and to the server
-/// ([`RaftSlot::with_transfers`](crate::RaftSlot::with_transfers)) of a node.
+/// The snapshots that a node sends and receives, with their limits. Clones are handles to the same value.
+/// Give one value to the network ([`HttpNetwork::with_transfers`](crate::HttpNetwork::with_transfers)) and to
+/// the server ([`RaftSlot::with_transfers`](crate::RaftSlot::with_transfers)) of a node.
 #[derive(Clone, Debug)]
 pub struct SnapshotTransfers(Arc<SharedTransfers>);
 
@@ -116,7 +117,8 @@ pub struct SnapshotTotals {
     pub given_up: u64,
     /// How often the connection of a transfer broke.
     pub breaks: u64,
-    /// How many bytes of snapshots were sent. What was lost in a break is counted again when it is sent again.
+    /// How many bytes of snapshots were sent. What was lost in a break is counted again when it is sent
+    /// again.
     pub bytes_sent: u64,
     /// How many bytes of snapshots were received.
     pub bytes_received: u64,
@@ -171,7 +173,8 @@ impl SnapshotTransfers {
         self.0.receiving.clone().try_acquire_owned().ok()
     }
 
-    /// Counts `bytes` of a broken transfer as kept, as long as the returned value exists. `None` if they do not fit.
+    /// Counts `bytes` of a broken transfer as kept, as long as the returned value exists. `None` if they do
+    /// not fit.
     pub(crate) fn keep(&self, bytes: u64) -> Option<KeptBytes> {
         let fits = |kept: u64| kept.checked_add(bytes).filter(|sum| *sum <= self.0.limits.max_kept_bytes);
         self.0.kept_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;

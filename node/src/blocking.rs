@@ -6,7 +6,8 @@ use tokio::task::{JoinError, JoinHandle};
 
 type Work = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// Like tokio's `spawn_blocking`, whose code is compiled again for every closure, and so for every application.
+/// Like tokio's `spawn_blocking`, whose code is compiled again for every closure, and so for every
+/// application.
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> + Send {

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use openraft_core::{Fatal, InvalidConfig};
 
-/// Why a node did not start. Nothing is left running. `Debug` prints the same text as `Display`, because an error that
-/// `main` returns is printed with `Debug`.
+/// Why a node did not start. Nothing is left running. `Debug` prints the same text as `Display`, because an
+/// error that `main` returns is printed with `Debug`.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -79,8 +79,8 @@ fn listen_remedy(error: &std::io::Error) -> &'static str {
 #[non_exhaustive]
 pub enum ReadyError {
     /// The node is in no cluster, and cannot change that by itself: it was removed, its
-    /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. It keeps running.
-    /// Stop it, remove the cause, and start it again.
+    /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. It keeps
+    /// running. Stop it, remove the cause, and start it again.
     #[error("this node is not a member of its cluster: {reason}")]
     NoMember {
         /// Why, and what to do.

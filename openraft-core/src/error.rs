@@ -24,12 +24,13 @@ impl<C: RaftTypeConfig> ForwardToLeader<C> {
 }
 
 /// Why a write has no reply. Unless the error is [`OutcomeUnknown`](WriteError::OutcomeUnknown),
-/// [`Session`](WriteError::Session) or [`Fatal`](WriteError::Fatal), the write has no effect, and will have none.
+/// [`Session`](WriteError::Session) or [`Fatal`](WriteError::Fatal), the write has no effect, and will have
+/// none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError<C: RaftTypeConfig> {
-    /// Not proposed: this node does not lead. Or it led when it proposed the write, and the next leader has committed
-    /// another entry in its place. Ask the leader.
+    /// Not proposed: this node does not lead. Or it led when it proposed the write, and the next leader has
+    /// committed another entry in its place. Ask the leader.
     #[error(transparent)]
     NotLeader(#[from] ForwardToLeader<C>),
     /// Not proposed: too many bytes are still being processed. Try again after a pause.
@@ -65,8 +66,8 @@ pub enum WriteError<C: RaftTypeConfig> {
         /// Why not, and what to do.
         reason: &'static str,
     },
-    /// It was proposed in a client session, and was not executed. But if the client has sent it before, it may have been
-    /// executed then.
+    /// It was proposed in a client session, and was not executed. But if the client has sent it before, it
+    /// may have been executed then.
     #[error("not executed: {0}")]
     Session(#[from] SessionError),
     /// The node has stopped. If the write had been proposed, its outcome is unknown.
@@ -124,8 +125,8 @@ pub enum ReadIndexError<C: RaftTypeConfig> {
         "no quorum confirmed the leader, or this node did not catch up with it, before the read's deadline"
     )]
     TimedOut,
-    /// This node asked its leader for the read index and got no answer. If the leader has failed, another one will be
-    /// elected.
+    /// This node asked its leader for the read index and got no answer. If the leader has failed, another one
+    /// will be elected.
     #[error("the leader, node {leader}, was asked for the read index and gave no answer: {error}")]
     Unanswered {
         /// The leader that was asked.
@@ -153,8 +154,8 @@ pub enum TransferError<C: RaftTypeConfig> {
     Fatal(#[from] Fatal),
 }
 
-/// Why the membership was not changed. Unless the error is a refusal with [`ChangeRefused::LeadershipLost`], or
-/// [`Fatal`](ChangeMembershipError::Fatal), no change was begun.
+/// Why the membership was not changed. Unless the error is a refusal with [`ChangeRefused::LeadershipLost`],
+/// or [`Fatal`](ChangeMembershipError::Fatal), no change was begun.
 ///
 /// [`ChangeRefused::LeadershipLost`]: openraft_engine::ChangeRefused::LeadershipLost
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -208,8 +209,8 @@ pub enum StartError<C: RaftTypeConfig> {
         /// This node, and the store on which it was started.
         me: Replica<C::NodeId>,
     },
-    /// The state machine has applied less than its own snapshot covers. The entries between the two would never be
-    /// applied.
+    /// The state machine has applied less than its own snapshot covers. The entries between the two would
+    /// never be applied.
     #[error(
         "the state machine has applied {}, but its own snapshot covers {}: \
          it must restore the snapshot before it reports what it has applied",

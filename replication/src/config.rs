@@ -1,5 +1,5 @@
-//! What the core gives to a follower's task when it starts it: limits, and what the task works with. Also the task's
-//! handle.
+//! What the core gives to a follower's task when it starts it: limits, and what the task works with. Also the
+//! task's handle.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,8 +16,8 @@ use crate::{LeaderUpdate, ReplicationUpdate, Slot, SnapshotProvider, TailReader}
 /// Limits of one follower's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationConfig {
-    /// The most bytes of entries that are sent and not yet answered; see [`ProgressWindows`]. A higher limit keeps a long
-    /// connection busy, and takes more memory for each follower. 4 MiB by default.
+    /// The most bytes of entries that are sent and not yet answered; see [`ProgressWindows`]. A higher limit
+    /// keeps a long connection busy, and takes more memory for each follower. 4 MiB by default.
     pub max_inflight_bytes: u64,
     /// The most appends that are sent and not yet answered. 64 by default.
     pub max_inflight_messages: usize,
@@ -25,18 +25,19 @@ pub struct ReplicationConfig {
     pub max_append_bytes: u64,
     /// The most entries in one append. 4,096 by default.
     pub max_append_entries: u64,
-    /// A heartbeat counts as lost after this time without an answer. An append does so, too, but the time begins again
-    /// with every answer on its stream, and is longer by the time that the data takes on the slowest supported line
-    /// ([`LOWEST_RATE`](openraft_adapters::LOWEST_RATE)). 1 s by default.
+    /// A heartbeat counts as lost after this time without an answer. An append does so, too, but the time
+    /// begins again with every answer on its stream, and is longer by the time that the data takes on the
+    /// slowest supported line ([`LOWEST_RATE`](openraft_adapters::LOWEST_RATE)). 1 s by default.
     pub rpc_timeout: Duration,
-    /// The first pause after a failure, and the pause after a follower answered that it is busy. 20 ms by default.
-    pub backoff_min: Duration,
-    /// The longest pause between two attempts to reach a follower that does not answer. The pause doubles until then. If
-    /// it is longer than the election timeout, a follower that returns may campaign before the leader reaches it. 500 ms
-    /// by default.
-    pub backoff_max: Duration,
-    /// How long a snapshot transfer may make no progress: for each chunk, and for the answer to the last one. 10 s by
+    /// The first pause after a failure, and the pause after a follower answered that it is busy. 20 ms by
     /// default.
+    pub backoff_min: Duration,
+    /// The longest pause between two attempts to reach a follower that does not answer. The pause doubles
+    /// until then. If it is longer than the election timeout, a follower that returns may campaign before the
+    /// leader reaches it. 500 ms by default.
+    pub backoff_max: Duration,
+    /// How long a snapshot transfer may make no progress: for each chunk, and for the answer to the last one.
+    /// 10 s by default.
     pub snapshot_timeout: Duration,
 }
 
@@ -55,11 +56,11 @@ impl Default for ReplicationConfig {
     }
 }
 
-/// The shortest time between two heartbeats while one is unanswered. Reads that come within this time share a heartbeat.
-/// A read waits at most this long in addition to its own round trip.
+/// The shortest time between two heartbeats while one is unanswered. Reads that come within this time share a
+/// heartbeat. A read waits at most this long in addition to its own round trip.
 const HEARTBEAT_GAP: Duration = Duration::from_millis(1);
-/// The most unanswered heartbeats. With this limit, no heartbeat is delayed unless a round trip takes more than this many
-/// milliseconds.
+/// The most unanswered heartbeats. With this limit, no heartbeat is delayed unless a round trip takes more
+/// than this many milliseconds.
 const MAX_HEARTBEATS: usize = 64;
 
 impl ReplicationConfig {
@@ -90,7 +91,8 @@ pub type Wake = Arc<dyn Fn() + Send + Sync>;
 pub struct ReplicationContext<C: RaftTypeConfig> {
     /// The follower.
     pub target: ReplicaOf<C>,
-    /// Identifies this task. Every report contains it. While the core runs, it never uses it twice for the same follower.
+    /// Identifies this task. Every report contains it. While the core runs, it never uses it twice for the
+    /// same follower.
     pub session: u64,
     /// The leader itself.
     pub me: ReplicaOf<C>,
@@ -100,8 +102,8 @@ pub struct ReplicationContext<C: RaftTypeConfig> {
     pub promise: Duration,
     /// The leader's committed vote. All messages are sent under it.
     pub vote: VoteOf<C>,
-    /// The last entry of the leader's log at its election. The task begins to probe there, because most followers have
-    /// it.
+    /// The last entry of the leader's log at its election. The task begins to probe there, because most
+    /// followers have it.
     pub last: Option<LogIdOf<C>>,
     /// The clock, and what starts tasks.
     pub env: Env,
@@ -168,14 +170,14 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.session
     }
 
-    /// From the next update on, heartbeats ask for this promise: see `Engine::heartbeat_promise`. Before the first call,
-    /// they ask for that of the [context](ReplicationContext::promise).
+    /// From the next update on, heartbeats ask for this promise: see `Engine::heartbeat_promise`. Before the
+    /// first call, they ask for that of the [context](ReplicationContext::promise).
     pub fn ask_promise(&self, promise: Duration) {
         self.signals.ask_promise(promise);
     }
 
-    /// Makes the task send a snapshot with the next update, although the follower has acknowledged these entries. It has
-    /// lost one of them, and the log does not have it any more.
+    /// Makes the task send a snapshot with the next update, although the follower has acknowledged these
+    /// entries. It has lost one of them, and the log does not have it any more.
     pub fn send_snapshot(&self) {
         self.signals.snapshot_wanted.store(true, Ordering::Relaxed);
     }

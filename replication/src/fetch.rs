@@ -1,5 +1,5 @@
-//! Reads the entries for a message, from memory or from the log store, and checks that they may be sent under the task's
-//! vote.
+//! Reads the entries for a message, from memory or from the log store, and checks that they may be sent under
+//! the task's vote.
 
 use std::sync::Arc;
 
@@ -97,16 +97,17 @@ impl<C: RaftTypeConfig> LogSource<C> {
         Ok(Fetched::Load(load))
     }
 
-    /// Whether the entry before `next` has a leader id of at most `limit`, so that the task can probe there. `None` if
-    /// that entry is not in memory.
+    /// Whether the entry before `next` has a leader id of at most `limit`, so that the task can probe there.
+    /// `None` if that entry is not in memory.
     pub(crate) fn probe_is_low_enough(&self, next: u64, limit: Option<LeaderId<C::NodeId>>) -> Option<bool> {
         let prev = self.prev_in_memory(next)?;
         Some(prev.map(|id| id.leader_id) <= limit)
     }
 
-    /// Finds where to probe: after the last entry in `low - 1..high` with a leader id of at most `limit`, or at `low`, if
-    /// there is none. Leader ids never decrease along a log, so a binary search finds it with few reads. Purged entries
-    /// count as low enough, because only a probe there shows whether the follower needs a snapshot.
+    /// Finds where to probe: after the last entry in `low - 1..high` with a leader id of at most `limit`, or
+    /// at `low`, if there is none. Leader ids never decrease along a log, so a binary search finds it with
+    /// few reads. Purged entries count as low enough, because only a probe there shows whether the follower
+    /// needs a snapshot.
     pub(crate) async fn probe_at(
         self,
         mut low: u64,
@@ -133,7 +134,8 @@ impl<C: RaftTypeConfig> LogSource<C> {
         Ok(Fetched::ProbeAt { next: low })
     }
 
-    /// The log id before `next`. `Some(None)` if `next` is the first entry, `None` if the id is not in memory.
+    /// The log id before `next`. `Some(None)` if `next` is the first entry, `None` if the id is not in
+    /// memory.
     fn prev_in_memory(&self, next: u64) -> Option<Option<LogIdOf<C>>> {
         match next.checked_sub(1) {
             None => Some(None),
@@ -163,8 +165,9 @@ impl<C: RaftTypeConfig> LogSource<C> {
         }
     }
 
-    /// Checks that these are the planned entries, that they follow `prev`, and that no leader id is greater than ours.
-    /// When this node no longer leads, a later leader may replace entries while this task still reads.
+    /// Checks that these are the planned entries, that they follow `prev`, and that no leader id is greater
+    /// than ours. When this node no longer leads, a later leader may replace entries while this task still
+    /// reads.
     fn judge(&self, load: &Load<C>, plan: &AppendPlan<C::NodeId>) -> Result<(), FetchError> {
         let not_ours = |what: &str| {
             let (first, last) = (load.entries.first_log_id(), load.entries.last_log_id());
@@ -196,7 +199,8 @@ impl<C: RaftTypeConfig> LogSource<C> {
         Ok(())
     }
 
-    /// Checks each entry that the log store returned. Entries in memory were checked when the core accepted them.
+    /// Checks each entry that the log store returned. Entries in memory were checked when the core accepted
+    /// them.
     fn judge_each(&self, load: &Load<C>) -> Result<(), FetchError> {
         let mut before = load.prev;
         for entry in load.entries.iter() {

@@ -5,9 +5,11 @@
 //! - [`Slot`], [`Join`]: pass one value between two tasks, and merge newer values into it.
 //! - [`LeaderUpdate`], [`ReplicationUpdate`]: the messages between the core and a task.
 //! - [`TailReader`], [`SnapshotProvider`]: give the task the entries and the snapshot that it sends.
-//! - [`spawn_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and `replies` connect the
-//!   engine's sender with the network, `signals` has what it is told without being woken, and `task_log` what it logs.
-//! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, what it works with, and its handle.
+//! - [`spawn_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and
+//!   `replies` connect the engine's sender with the network, `signals` has what it is told without being
+//!   woken, and `task_log` what it logs.
+//! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, what it works
+//!   with, and its handle.
 
 mod config;
 mod fetch;

@@ -1,10 +1,10 @@
-//! `line_rate_loop`: the task that replicates to one follower. The engine's [`Sender`] decides what to send and what an
-//! answer means. This task waits, reads and sends. This file has its state and its main loop; `sending` carries out what
-//! the sender asks for, and `replies` passes the results to the sender.
+//! `line_rate_loop`: the task that replicates to one follower. The engine's [`Sender`] decides what to send
+//! and what an answer means. This task waits, reads and sends. This file has its state and its main loop;
+//! `sending` carries out what the sender asks for, and `replies` passes the results to the sender.
 //!
-//! In each turn, the task waits for the first event, takes the others that are ready, reads the clock once, checks the
-//! deadlines, reports to the core, and sends. Log reads, heartbeats and snapshots take time. They are futures that the
-//! task polls together, so that none of them delays a heartbeat.
+//! In each turn, the task waits for the first event, takes the others that are ready, reads the clock once,
+//! checks the deadlines, reports to the core, and sends. Log reads, heartbeats and snapshots take time. They
+//! are futures that the task polls together, so that none of them delays a heartbeat.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,7 +26,8 @@ use crate::signals::{Signals, take_flag};
 use crate::task_log::TaskLog;
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
 
-/// The task takes at most this many events in one turn. So a busy stream does not delay sending and reporting.
+/// The task takes at most this many events in one turn. So a busy stream does not delay sending and
+/// reporting.
 const MAX_EVENTS_PER_TURN: usize = 64;
 /// How long a task that has panicked waits before the core starts another.
 const PANIC_PAUSE: Duration = Duration::from_millis(200);
@@ -37,15 +38,16 @@ pub fn spawn_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> R
     start(context, sender)
 }
 
-/// Starts a task again for a follower that has the whole log up to [`last`](ReplicationContext::last) and knows that it
-/// is committed. An earlier task of the same session has found this out, and has ended, and none of its messages is still
-/// under way.
+/// Starts a task again for a follower that has the whole log up to [`last`](ReplicationContext::last) and
+/// knows that it is committed. An earlier task of the same session has found this out, and has ended, and
+/// none of its messages is still under way.
 pub fn resume_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
     let sender = Sender::resume(context.sender());
     start(context, sender)
 }
 
-/// Starts a task again for a follower that did not answer an earlier task of the same session, which has ended.
+/// Starts a task again for a follower that did not answer an earlier task of the same session, which has
+/// ended.
 pub fn retry_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
     let sender = Sender::retry(context.sender());
     start(context, sender)
@@ -64,11 +66,11 @@ fn start<C: RaftTypeConfig>(
     ReplicationHandle::new(session, inbox, signals, task)
 }
 
-/// Replicates to one follower until it is told to stop. It sends while the windows are open, and never waits for an answer
-/// before it sends the next message.
+/// Replicates to one follower until it is told to stop. It sends while the windows are open, and never waits
+/// for an answer before it sends the next message.
 ///
-/// If the task panics, because of a defect here or in a network adapter, it reports its end after a pause. The core then
-/// starts another one.
+/// If the task panics, because of a defect here or in a network adapter, it reports its end after a pause.
+/// The core then starts another one.
 async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     let context = &state.ctx;
     let (env, outbox, wake) = (context.env.clone(), context.outbox.clone(), context.wake.clone());
@@ -173,7 +175,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
         self.put_report();
     }
 
-    /// Waits for the first event of a turn, and takes the others that are ready. Returns the time of the turn.
+    /// Waits for the first event of a turn, and takes the others that are ready. Returns the time of the
+    /// turn.
     fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Timestamp> {
         // At the first poll after a turn, its time is still exact. At later polls, the clock is read.
         let turned_at = self.turned_at.take();
@@ -199,7 +202,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
             return;
         }
         self.expire(now);
-        // The core needs this report to commit entries, so it comes before sending. Sending may change the report again.
+        // The core needs this report to commit entries, so it comes before sending. Sending may change the
+        // report again.
         if self.sender.progress().matched() != self.reported.matched {
             self.put_report();
         }

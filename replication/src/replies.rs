@@ -61,7 +61,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     pub(crate) fn on_fetched(&mut self, fetched: Result<Fetched<C>, FetchError>, now: Timestamp) {
-        // A log read may take long. Messages from the core are handled first, because they may end the session.
+        // A log read may take long. Messages from the core are handled first, because they may end the
+        // session.
         if let Some(update) = self.ctx.inbox.take() {
             self.on_update(update);
             if self.ended {

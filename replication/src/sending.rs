@@ -56,8 +56,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
     }
 
-    /// Asks whether the follower accepts a snapshot, and chooses the snapshot only then. So it is the newest one, and is
-    /// not kept open while the follower is busy.
+    /// Asks whether the follower accepts a snapshot, and chooses the snapshot only then. So it is the newest
+    /// one, and is not kept open while the follower is busy.
     fn offer_snapshot(&mut self) {
         let (network, within) = (self.ctx.network.clone(), self.ctx.config.snapshot_timeout);
         let snapshots = self.ctx.snapshots.clone();
@@ -84,8 +84,8 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 }
 
-/// The content of a snapshot. It notes each read, because the network reads the next piece only after it has sent those
-/// before.
+/// The content of a snapshot. It notes each read, because the network reads the next piece only after it has
+/// sent those before.
 struct ReportingSource {
     source: Box<dyn SnapshotSource>,
     signals: Arc<Signals>,

@@ -1,5 +1,5 @@
-//! `Slot`: passes one value at a time from a writer to a reader. A second value is merged into one that was not taken
-//! yet.
+//! `Slot`: passes one value at a time from a writer to a reader. A second value is merged into one that was
+//! not taken yet.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -14,8 +14,8 @@ pub trait Join {
     fn join(&mut self, newer: Self);
 }
 
-/// Holds at most one value. Writers never wait, and a slow reader costs no memory: a new value is merged into the one
-/// that was not taken yet.
+/// Holds at most one value. Writers never wait, and a slow reader costs no memory: a new value is merged into
+/// the one that was not taken yet.
 ///
 /// Any number of tasks may write. One task may wait in [`recv`](Slot::recv).
 pub struct Slot<T>(Mutex<SlotState<T>>);
@@ -38,8 +38,8 @@ impl<T: Join> Slot<T> {
         Self::default()
     }
 
-    /// Writes `value`, or merges it into the value that was not taken yet. Returns whether the slot was empty. If it was,
-    /// a reader that waits elsewhere than in [`recv`](Slot::recv) must be woken.
+    /// Writes `value`, or merges it into the value that was not taken yet. Returns whether the slot was
+    /// empty. If it was, a reader that waits elsewhere than in [`recv`](Slot::recv) must be woken.
     pub fn put(&self, value: T) -> bool {
         let mut state = self.0.lock();
         if let Some(older) = state.value.as_mut() {

@@ -1,5 +1,5 @@
-//! `TaskLog`: what a follower's task tells an operator. It is not generic, so the code for logging is compiled once and not in
-//! each application.
+//! `TaskLog`: what a follower's task tells an operator. It is not generic, so the code for logging is
+//! compiled once and not in each application.
 
 use std::any::Any;
 use std::fmt::{Debug, Display};

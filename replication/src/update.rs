@@ -12,15 +12,16 @@ use crate::Join;
 pub struct LeaderUpdate<C: RaftTypeConfig> {
     /// The task's session. A task ends if it receives another one.
     pub session: u64,
-    /// The last entry that the leader has accepted. All entries up to it can be read from memory or from the log store.
+    /// The last entry that the leader has accepted. All entries up to it can be read from memory or from the
+    /// log store.
     pub last: Option<LogIdOf<C>>,
     /// The last committed entry.
     pub committed: Option<LogIdOf<C>>,
-    /// The position that the next messages contain. If no append is about to be sent, the task sends a heartbeat with it
-    /// at once.
+    /// The position that the next messages contain. If no append is about to be sent, the task sends a
+    /// heartbeat with it at once.
     pub position: u64,
-    /// Whether to send a heartbeat with `position` at once, even if an append contains it too. Its answer waits neither
-    /// for entries on the connection nor for the follower's disk.
+    /// Whether to send a heartbeat with `position` at once, even if an append contains it too. Its answer
+    /// waits neither for entries on the connection nor for the follower's disk.
     pub heartbeat: bool,
     /// The leader's latest state hash; heartbeats carry it.
     pub state_hash: Option<StateHash>,
@@ -44,8 +45,8 @@ impl<C: RaftTypeConfig> LeaderUpdate<C> {
 }
 
 impl<C: RaftTypeConfig> Join for LeaderUpdate<C> {
-    /// Keeps the higher position, and requests for a heartbeat or to stop. Everything else comes from the newer update.
-    /// An update of another session replaces this one.
+    /// Keeps the higher position, and requests for a heartbeat or to stop. Everything else comes from the
+    /// newer update. An update of another session replaces this one.
     fn join(&mut self, newer: Self) {
         if newer.session != self.session {
             *self = newer;
@@ -66,13 +67,13 @@ impl<C: RaftTypeConfig> Join for LeaderUpdate<C> {
 pub struct ReplicationUpdate<NID> {
     /// The part for the engine. Its fields can be used directly on this type.
     pub report: ReplicationReport<NID>,
-    /// The leader's own log store has failed repeatedly to return entries that this follower needs. So another voter
-    /// should lead. This is reported once for each failure.
+    /// The leader's own log store has failed repeatedly to return entries that this follower needs. So
+    /// another voter should lead. This is reported once for each failure.
     pub unreadable: bool,
     /// More of a snapshot was sent since the last report.
     pub snapshot_moves: bool,
-    /// The task has ended by itself, because the log has entries that it may not send under its vote. This happens when
-    /// this node no longer leads. If it still leads, it starts another session.
+    /// The task has ended by itself, because the log has entries that it may not send under its vote. This
+    /// happens when this node no longer leads. If it still leads, it starts another session.
     pub ended: bool,
 }
 
@@ -99,8 +100,8 @@ impl<NID> DerefMut for ReplicationUpdate<NID> {
 }
 
 impl<NID: NodeId> Join for ReplicationUpdate<NID> {
-    /// Merges the reports, and keeps the two flags if one of the updates has them. An update of another session replaces
-    /// this one.
+    /// Merges the reports, and keeps the two flags if one of the updates has them. An update of another
+    /// session replaces this one.
     fn join(&mut self, newer: Self) {
         if newer.session != self.session || newer.target != self.target {
             *self = newer;

@@ -17,7 +17,8 @@ pub(crate) struct Handle<C: RaftTypeConfig> {
     pub(crate) logs: Arc<LogStore<C>>,
     pub(crate) shared: Arc<SharedStore>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    /// Whether the opening has found a loss. The logs do not know of it if the store is frozen, or still waits for room.
+    /// Whether the opening has found a loss. The logs do not know of it if the store is frozen, or still
+    /// waits for room.
     has_loss: AtomicBool,
 }
 
@@ -25,7 +26,8 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
         let thread = self.thread.lock().take();
-        // If a completion has dropped the last handle, this runs on the writer's thread, which cannot join itself.
+        // If a completion has dropped the last handle, this runs on the writer's thread, which cannot join
+        // itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != std::thread::current().id())
             && thread.join().is_err()
         {

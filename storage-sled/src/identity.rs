@@ -1,4 +1,5 @@
-//! The identity of a directory: its node and its cluster, and the stores that it has recorded for other nodes.
+//! The identity of a directory: its node and its cluster, and the stores that it has recorded for other
+//! nodes.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,9 +14,9 @@ use crate::db::shared::SharedStore;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{Marker, Stage};
 
-/// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a second
-/// caller cannot record another value, even if the first caller did not wait until its value was durable. But callers
-/// get the value only when it is durable.
+/// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a
+/// second caller cannot record another value, even if the first caller did not wait until its value was
+/// durable. But callers get the value only when it is durable.
 struct Recorded<T> {
     value: T,
     durable: bool,
@@ -93,7 +94,8 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             let mut peers = self.peers.lock();
             match peers.get(&peer.node_id) {
                 Some(first) if first.durable => return Ok(first.value),
-                // Writes become durable in order. So when this empty write is durable, the earlier record is too.
+                // Writes become durable in order. So when this empty write is durable, the earlier record is
+                // too.
                 Some(first) => (first.value, queue.submit_keys(Vec::new())),
                 None => {
                     peers.insert(peer.node_id, Recorded { value: peer, durable: false });

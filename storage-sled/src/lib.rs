@@ -1,16 +1,18 @@
 //! Durable storage of a node: the logs of its groups, its identity, and its snapshots, in one directory.
 //!
-//! The logs are in segments of their own, which [`openraft_log_store`] writes: all groups share one write and one
-//! `fdatasync`. Each snapshot is a file. Identity and the application's notes are in one sled database. All writes to it go through one
-//! queue to one writer thread. In each round, this thread takes all writes that wait, passes them to sled as atomic batches,
-//! and then calls sled's flush and one `fdatasync` of sled's file. sled's own flush reaches the device, but the data may
-//! still be in the device's cache. Only after the `fdatasync` does it survive a power failure.
+//! The logs are in segments of their own, which [`openraft_log_store`] writes: all groups share one write and
+//! one `fdatasync`. Each snapshot is a file. Identity and the application's notes are in one sled database.
+//! All writes to it go through one queue to one writer thread. In each round, this thread takes all writes
+//! that wait, passes them to sled as atomic batches, and then calls sled's flush and one `fdatasync` of
+//! sled's file. sled's own flush reaches the device, but the data may still be in the device's cache. Only
+//! after the `fdatasync` does it survive a power failure.
 //!
 //! # Layout
 //!
 //! - `store`: [`SledStore`]. `opening` makes one from a directory, and a `handle` keeps it open.
 //! - `identity`: node, cluster and peers, for [`IdentityStore`](openraft_adapters::IdentityStore).
-//! - `groups`: what is stored of each group of a node that has several, a [`GroupStore`](openraft_adapters::GroupStore).
+//! - `groups`: what is stored of each group of a node that has several, a
+//!   [`GroupStore`](openraft_adapters::GroupStore).
 //! - `log`: [`SledLog`], the log of one group. `segments`: opens the files that hold the logs of all groups.
 //! - `snapshot`: [`SledSnapshots`], the snapshots of one group, and their files.
 //! - `db`: sled, and the thread that writes to it.
@@ -21,8 +23,8 @@
 //!
 //! `docs/internals/storage-sled.md` describes sled's system calls, and explains the sizes.
 
-// Simulations use another store, so this crate may do real I/O: it has its own thread, uses the system's random
-// numbers, and reads on tokio's blocking threads.
+// Simulations use another store, so this crate may do real I/O: it has its own thread, uses the system's
+// random numbers, and reads on tokio's blocking threads.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod db;

@@ -15,12 +15,12 @@ use openraft_log_store::GroupLog;
 use crate::db::queue::{Submission, Work};
 use crate::handle::Handle;
 
-/// The durable log of one group, returned by [`SledStore::log`](crate::SledStore::log). The store stays open as long as
-/// this value exists.
+/// The durable log of one group, returned by [`SledStore::log`](crate::SledStore::log). The store stays open
+/// as long as this value exists.
 ///
-/// One write and one `fdatasync` make the waiting writes of all groups durable. A truncation of purged entries, and an
-/// append that would leave a gap, are refused. This ends all writing to this log until the store is opened again. The logs of other
-/// groups are not affected.
+/// One write and one `fdatasync` make the waiting writes of all groups durable. A truncation of purged
+/// entries, and an append that would leave a gap, are refused. This ends all writing to this log until the
+/// store is opened again. The logs of other groups are not affected.
 pub struct SledLog<C: RaftTypeConfig> {
     // Dropped before the handle, which unlocks the directory.
     log: Arc<GroupLog<C>>,
@@ -39,7 +39,8 @@ impl<C: RaftTypeConfig> SledLog<C> {
         Self { log: handle.logs.log(group), handle, group }
     }
 
-    /// Submits a write by `submit`. The write to a frozen store goes to sled's writer instead, which refuses it in its time.
+    /// Submits a write by `submit`. The write to a frozen store goes to sled's writer instead, which refuses
+    /// it in its time.
     fn write(&self, flushed: IoFlushed, submit: impl FnOnce(IoFlushed)) {
         let shared = &self.handle.shared;
         match shared.frozen {
@@ -73,7 +74,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
         let versions = entries.runs().filter_map(|run| run.membership().map(|stated| stated.version()));
         let version = versions.max();
         self.write(flushed, |flushed| {
-            // This writes a file only if the version of the cluster rises beyond what the marker allows: hardly ever.
+            // This writes a file only if the version of the cluster rises beyond what the marker allows:
+            // hardly ever.
             match version.map_or(Ok(()), |version| self.handle.shared.prepare_for(version)) {
                 Ok(()) => self.log.append(entries, flushed),
                 Err(error) => flushed.done(Err(error)),

@@ -1,8 +1,10 @@
-//! Recovery of a cluster that has permanently lost its majority: a surviving directory becomes a cluster of its own.
+//! Recovery of a cluster that has permanently lost its majority: a surviving directory becomes a cluster of
+//! its own.
 //!
-//! The marker comes first: it names the new identity, and no node starts on the directory from then on. Then each group gets a
-//! membership of this node alone, in a higher term, and the database the new identity; at last the marker is complete again.
-//! Each step can be repeated. If a crash comes between, the same call finishes what was begun, with the same identity.
+//! The marker comes first: it names the new identity, and no node starts on the directory from then on. Then
+//! each group gets a membership of this node alone, in a higher term, and the database the new identity; at
+//! last the marker is complete again. Each step can be repeated. If a crash comes between, the same call
+//! finishes what was begun, with the same identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +22,9 @@ use crate::directory::id::draw_id;
 use crate::directory::marker::{NextIdentity, Stage};
 use crate::store::SledStore;
 
-/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the installation of the
-/// snapshot and the purge that follows it. The terms do not show this: the log may end with entries of a later leader (paper, figure 8).
+/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the
+/// installation of the snapshot and the purge that follows it. The terms do not show this: the log may end
+/// with entries of a later leader (paper, figure 8).
 fn replacing<C: RaftTypeConfig>(
     state: &LogState<C>,
     covered: Option<LogId<C::NodeId>>,
@@ -42,7 +45,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
     }
 
-    /// The last membership of `group`, whether it is committed or not. It is in the log, or in the snapshot if it was purged.
+    /// The last membership of `group`, whether it is committed or not. It is in the log, or in the snapshot
+    /// if it was purged.
     ///
     /// # Errors
     /// If the log cannot be read.
@@ -54,7 +58,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
     fn membership_of(&self, group: u64, state: &LogState<C>) -> StoredMembershipOf<C> {
         let snapshot = self.snapshots(group).current().map(|snapshot| snapshot.meta);
         let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
-        // A program that keeps its own snapshots has none here, and the log remembers the last membership that it has purged.
+        // A program that keeps its own snapshots has none here, and the log remembers the last membership
+        // that it has purged.
         let logged = state
             .memberships
             .last()
@@ -73,20 +78,21 @@ impl<C: RaftTypeConfig> SledStore<C> {
         matches!(self.handle.shared.marker().stage, Stage::Recovering(_))
     }
 
-    /// Makes this node the only member of a new cluster that keeps the log and the snapshots of the old one. For use when a
-    /// majority of the old cluster is permanently lost.
+    /// Makes this node the only member of a new cluster that keeps the log and the snapshots of the old one.
+    /// For use when a majority of the old cluster is permanently lost.
     ///
-    /// The whole log counts as committed from then on, also entries that the old cluster had not committed. The directory gets
-    /// a new store id and a new cluster id, so that the members of the old cluster and this node refuse each other. They could
-    /// still serve clients among themselves: stop them permanently first. `node` is what the others will know of this node, as its
-    /// address. Drop the store afterwards and open it again.
+    /// The whole log counts as committed from then on, also entries that the old cluster had not committed.
+    /// The directory gets a new store id and a new cluster id, so that the members of the old cluster and
+    /// this node refuse each other. They could still serve clients among themselves: stop them permanently
+    /// first. `node` is what the others will know of this node, as its address. Drop the store afterwards and
+    /// open it again.
     ///
-    /// The store may be [set back](Self::is_set_back), have lost votes, or have been contradicted: the new cluster begins with what
-    /// is there, and these marks are cleared.
+    /// The store may be [set back](Self::is_set_back), have lost votes, or have been contradicted: the new
+    /// cluster begins with what is there, and these marks are cleared.
     ///
     /// # Errors
-    /// If a group belongs to no cluster yet, or something cannot be read or written. A recovery that was begun must be finished
-    /// by the same call before a node can start.
+    /// If a group belongs to no cluster yet, or something cannot be read or written. A recovery that was
+    /// begun must be finished by the same call before a node can start.
     ///
     /// # Cancellation
     /// As after a crash: repeat the call.

@@ -68,8 +68,8 @@ pub(crate) fn remove_evidence<C: RaftTypeConfig>(store: &Path) -> Result<(), Ope
     when_free(|| LogStore::<C>::remove_evidence(&dir(store))).map_err(|error| OpenError::of_log(store, error))
 }
 
-/// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle of this process can
-/// still be closing.
+/// Repeats `call` while the log is in use. We hold the lock of the whole directory, so only an earlier handle
+/// of this process can still be closing.
 fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     for _ in 0..REOPEN_TRIES {
         match call() {
@@ -80,7 +80,8 @@ fn when_free<T>(call: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     call()
 }
 
-/// What the writer's thread needs of the logs. Behind this trait, the start of that thread is not compiled in every application.
+/// What the writer's thread needs of the logs. Behind this trait, the start of that thread is not compiled in
+/// every application.
 pub(crate) trait LogMarks: Send + Sync {
     /// Marks the logs as set back, and blocks until this is durable.
     fn mark_set_back(&self) -> Result<(), StorageError>;

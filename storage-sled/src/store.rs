@@ -19,8 +19,8 @@ use crate::snapshot::{SledSnapshots, SnapshotRegistry};
 
 /// The store of one node: one directory, with one sled database and the logs of any number of groups.
 ///
-/// It stays open until this value and all its logs, readers, snapshots and sources are dropped. Then the writer
-/// finishes the queued writes, and the directory is unlocked.
+/// It stays open until this value and all its logs, readers, snapshots and sources are dropped. Then the
+/// writer finishes the queued writes, and the directory is unlocked.
 pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) identity: IdentityState<C>,
@@ -45,19 +45,21 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.snapshots.groups()
     }
 
-    /// Whether the store has lost writes that it had acknowledged, in its logs or in sled. Its node then takes no part in any
-    /// group. The store remembers this until [`found_new_cluster`](Self::found_new_cluster).
+    /// Whether the store has lost writes that it had acknowledged, in its logs or in sled. Its node then
+    /// takes no part in any group. The store remembers this until
+    /// [`found_new_cluster`](Self::found_new_cluster).
     pub fn is_set_back(&self) -> bool {
         self.handle.is_set_back()
     }
 
-    /// Whether votes may be lost: a part of the log cannot be read, or the store [is set back](Self::is_set_back).
+    /// Whether votes may be lost: a part of the log cannot be read, or the store [is set
+    /// back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {
         self.handle.logs.has_lost_votes() || self.is_set_back()
     }
 
-    /// What was found damaged or missing when the store was opened, in words for an operator. An opening reads only a part of
-    /// the entries, and of each snapshot only its description.
+    /// What was found damaged or missing when the store was opened, in words for an operator. An opening
+    /// reads only a part of the entries, and of each snapshot only its description.
     pub fn damage(&self) -> Vec<String> {
         self.found.iter().cloned().chain(self.handle.logs.damage().iter().map(ToString::to_string)).collect()
     }
@@ -101,8 +103,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.shared.counters.read()
     }
 
-    /// The room that is left on the disk, in bytes. If it is less than [`snapshot_room_bytes`](Self::snapshot_room_bytes), no
-    /// snapshot is written, and the log grows. Unlimited if the system does not say it, and 0 if the disk has no inodes left.
+    /// The room that is left on the disk, in bytes. If it is less than
+    /// [`snapshot_room_bytes`](Self::snapshot_room_bytes), no snapshot is written, and the log grows.
+    /// Unlimited if the system does not say it, and 0 if the disk has no inodes left.
     pub fn free_bytes(&self) -> u64 {
         disk::room_for_files(self.dir())
     }

@@ -1,4 +1,5 @@
-//! `Braked`: a state machine that a test may hold up, before a batch or while it writes or installs a snapshot.
+//! `Braked`: a state machine that a test may hold up, before a batch or while it writes or installs a
+//! snapshot.
 
 use std::sync::Arc;
 

@@ -132,8 +132,8 @@ impl Cluster {
         self.boot(replica, MemDisk::new(), MemSnapshots::new()).await;
     }
 
-    /// Boxed here, so that the core and all that a node is made of are compiled in this library and not in every program
-    /// that waits for it.
+    /// Boxed here, so that the core and all that a node is made of are compiled in this library and not in
+    /// every program that waits for it.
     fn boot(
         &mut self,
         replica: Replica<u64>,
@@ -221,8 +221,8 @@ impl Cluster {
     }
 }
 
-/// Starts a core on a store that is sound. Boxed, so that the core is compiled in this library and not in every program that
-/// calls it.
+/// Starts a core on a store that is sound. Boxed, so that the core is compiled in this library and not in
+/// every program that calls it.
 pub fn start_core(parts: RaftParts<Names>) -> BoxFuture<'static, Raft<Names>> {
     Box::pin(async { Raft::start(parts).await.expect("a store that a node left behind") })
 }

@@ -3,12 +3,15 @@
 //! - [`chaos`]: faults on real processes under load. `bin/chaos` runs it.
 //! - [`cluster`]: clusters in memory; [`brake`] holds up their state machines.
 //! - [`growth`]: memory, tasks and descriptors of real processes over time. `bin/growth` runs it.
-//! - [`planted`]: known defects planted into a copy of the workspace, to see which checks notice. `bin/planted` runs it.
-//! - [`upgrade`]: nodes of two releases in one cluster, replaced one by one under load. `bin/upgrade` runs it.
+//! - [`planted`]: known defects planted into a copy of the workspace, to see which checks notice.
+//!   `bin/planted` runs it.
+//! - [`upgrade`]: nodes of two releases in one cluster, replaced one by one under load. `bin/upgrade` runs
+//!   it.
 //! - [`walk`]: README and guide, walked as a newcomer would. `bin/walk` does it from a fresh clone.
 //! - `tests/`: tests with clusters of real cores.
-//! - `openraft_simulation`, in `simulation/`: the simulation. `openraft_checkers`, in `checkers/`: scenarios, the search and the
-//!   check of histories. `openraft_test_support`, in `support/`: what the tests of several packages share.
+//! - `openraft_simulation`, in `simulation/`: the simulation. `openraft_checkers`, in `checkers/`: scenarios,
+//!   the search and the check of histories. `openraft_test_support`, in `support/`: what the tests of several
+//!   packages share.
 
 pub mod brake;
 pub mod chaos;

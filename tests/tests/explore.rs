@@ -1,5 +1,5 @@
-//! The exhaustive search finds a defect by a shortest path, which a script can replay. It also reports what it did not
-//! reach.
+//! The exhaustive search finds a defect by a shortest path, which a script can replay. It also reports what
+//! it did not reach.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ fn a_disk_that_forgets_its_vote_is_found_and_a_script_replays_how_it_came_to_tha
     assert!(!outcome.is_good());
     let violation = outcome.violation.expect("a voter that forgets votes twice");
     assert_eq!(violation.broken.invariant.to_string(), "one vote a term");
-    // A vote, asked for and granted; a crash and a start; then the voter asks for its own vote of the same term.
+    // A vote, asked for and granted; a crash and a start; then the voter asks for its own vote of the same
+    // term.
     let moves = ["due", "deliver", "crash", "restart", "due"];
     let steps: Vec<&str> = violation.scenario.lines().filter_map(|line| line.strip_prefix("> ")).collect();
     let made = steps.iter().filter(|step| moves.iter().any(|name| step.starts_with(name))).count();

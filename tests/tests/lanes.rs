@@ -51,8 +51,8 @@ async fn settle() {
     Env::tokio().sleep(Duration::from_millis(1)).await;
 }
 
-/// Merged, the two entries would be one write behind the vote, and the vote's completion would confirm an entry that is
-/// not on the disk.
+/// Merged, the two entries would be one write behind the vote, and the vote's completion would confirm an
+/// entry that is not on the disk.
 #[tokio::test(start_paused = true)]
 async fn appends_of_two_leaders_in_one_turn_are_two_writes_with_the_vote_between_them() {
     let disk = MemDisk::held();

@@ -1,5 +1,5 @@
-//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in `docs/internals/protocol.md` is
-//! planted.
+//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in
+//! `docs/internals/protocol.md` is planted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`), and `docs/internals/protocol.md` names them
-//! all, with the tests beside them.
+//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`), and
+//! `docs/internals/protocol.md` names them all, with the tests beside them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! An example of simulating your own state machine: a counter that many clients increase, under all faults with which
-//! the library is tested.
+//! An example of simulating your own state machine: a counter that many clients increase, under all faults
+//! with which the library is tested.
 
 use openraft_adapters::memory::{MemApp, MemSnapshots, MemStateMachine, MemStateReader};
 use openraft_adapters::{LogIdOf, RaftStateMachine, declare_raft_types};
@@ -68,8 +68,8 @@ impl<const FORGETS: bool> Subject for Counter<FORGETS> {
         view.with(|sum| sum.0)
     }
 
-    /// A read must include all additions that were acknowledged before it, and only those that may have taken effect
-    /// until then.
+    /// A read must include all additions that were acknowledged before it, and only those that may have taken
+    /// effect until then.
     fn judge(&self, history: &[Operation<Self>]) -> Result<(), String> {
         for operation in history {
             let (Outcome::Read(seen) | Outcome::Written(seen)) = operation.outcome else { continue };

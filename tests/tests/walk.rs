@@ -1,5 +1,5 @@
-//! Checks that the walk reports the place of an error in a page, and that it can parse our pages. `bin/walk` checks
-//! their content.
+//! Checks that the walk reports the place of an error in a page, and that it can parse our pages. `bin/walk`
+//! checks their content.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time.
 

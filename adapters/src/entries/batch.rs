@@ -1,5 +1,5 @@
-//! `EntryBatch`: entries that arrived together. The log, followers and the state machine share them, and they are
-//! encoded at most once.
+//! `EntryBatch`: entries that arrived together. The log, followers and the state machine share them, and they
+//! are encoded at most once.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -11,8 +11,8 @@ use super::codec::{self, CodecError};
 use super::few::Few;
 use crate::{Entry, EntryPayload, LogIdOf, MembershipOf, RaftTypeConfig};
 
-/// Consecutive entries with their weight and, after it was first needed, their encoded form. Everything that uses a
-/// batch shares it in an `Arc`. It never changes.
+/// Consecutive entries with their weight and, after it was first needed, their encoded form. Everything that
+/// uses a batch shares it in an `Arc`. It never changes.
 pub struct EntryBatch<C: RaftTypeConfig> {
     first_index: u64,
     entries: Vec<Entry<C>>,
@@ -20,13 +20,14 @@ pub struct EntryBatch<C: RaftTypeConfig> {
     runs: Few<Run>,
     /// The weight of all entries.
     weight: u64,
-    /// `weights[i]` is the weight of the first `i` entries. It is computed when the weight of a part is first needed.
+    /// `weights[i]` is the weight of the first `i` entries. It is computed when the weight of a part is first
+    /// needed.
     weights: OnceLock<Vec<u64>>,
     encoded: OnceLock<EncodedBatch>,
 }
 
-/// Entries of one leader without a membership, or a single entry with a membership. A run ends where the next one
-/// begins.
+/// Entries of one leader without a membership, or a single entry with a membership. A run ends where the next
+/// one begins.
 struct Run {
     /// The position of its first entry in the batch.
     start: usize,
@@ -60,12 +61,12 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
         Self::with_encoded(entries, weight, OnceLock::new())
     }
 
-    /// The batch whose entries are encoded in `bytes`. It keeps the bytes, so that the entries need not be encoded
-    /// again.
+    /// The batch whose entries are encoded in `bytes`. It keeps the bytes, so that the entries need not be
+    /// encoded again.
     ///
     /// # Errors
-    /// If `bytes` are not one or more encoded entries with consecutive indexes, or if the last index is the greatest
-    /// possible one.
+    /// If `bytes` are not one or more encoded entries with consecutive indexes, or if the last index is the
+    /// greatest possible one.
     pub fn decode(bytes: Bytes) -> Result<Arc<Self>, CodecError> {
         let (entries, offsets) = codec::decode_entries::<C>(&bytes)?;
         let last = entries.last().ok_or(CodecError::Empty)?.log_id.index;
@@ -74,8 +75,8 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
                 return Err(CodecError::Gap { after: pair[0].log_id.index, found: pair[1].log_id.index });
             }
         }
-        // Of all entries, only the last one can have the greatest possible index: the loop above has checked the
-        // others.
+        // Of all entries, only the last one can have the greatest possible index: the loop above has checked
+        // the others.
         if last == u64::MAX {
             return Err(CodecError::NoEnd);
         }

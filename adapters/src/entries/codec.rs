@@ -1,6 +1,6 @@
-//! The encoded form of entries, the same on the disk and on the network: the length in four bytes (little-endian), then
-//! the entry in postcard: flags, log id, session, payload. The records and frames that contain entries have a version
-//! and a checksum.
+//! The encoded form of entries, the same on the disk and on the network: the length in four bytes
+//! (little-endian), then the entry in postcard: flags, log id, session, payload. The records and frames that
+//! contain entries have a version and a checksum.
 
 use openraft_engine::RaftEntry;
 use serde::Serialize;
@@ -24,8 +24,8 @@ pub enum CodecError {
     /// The bytes are not an entry.
     #[error("an entry cannot be decoded: {0}")]
     Malformed(String),
-    /// The proposal in the entry cannot be decoded as the application's type, for example because that type has
-    /// changed.
+    /// The proposal in the entry cannot be decoded as the application's type, for example because that type
+    /// has changed.
     #[error(
         "the proposal in entry {log_id} does not decode as {proposal} ({cause}): it was written by a program with \
          a different proposal type. Nothing is lost: run the program that wrote it, or change this one to decode it as well (add variants \
@@ -93,8 +93,8 @@ fn error_text(error: postcard::Error) -> String {
     error.to_string()
 }
 
-/// The encoded entries, the offset at which each begins, and the offset at which the last one ends. This is fastest if they
-/// take at most `expected` bytes.
+/// The encoded entries, the offset at which each begins, and the offset at which the last one ends. This is
+/// fastest if they take at most `expected` bytes.
 pub(crate) fn encode_entries<C: RaftTypeConfig>(
     entries: &[Entry<C>],
     expected: usize,
@@ -180,7 +180,8 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for EntryHead<C> {
     }
 }
 
-/// The heads of the entries in `bytes`. Proposals are not decoded, so they may be of any type. Ends after an error.
+/// The heads of the entries in `bytes`. Proposals are not decoded, so they may be of any type. Ends after an
+/// error.
 pub fn entry_heads<C: RaftTypeConfig>(
     bytes: &[u8],
 ) -> impl Iterator<Item = Result<EntryHead<C>, CodecError>> {
@@ -200,7 +201,8 @@ pub fn entry_heads<C: RaftTypeConfig>(
     })
 }
 
-/// The fields of an entry before its content: flags, log id, session, and the number of the variant of `EntryPayload`.
+/// The fields of an entry before its content: flags, log id, session, and the number of the variant of
+/// `EntryPayload`.
 type Head<C> = (u32, LogIdOf<C>, Option<ClientSession>, u32);
 
 fn entry_head<C: RaftTypeConfig>(body: &[u8]) -> Result<EntryHead<C>, CodecError> {
@@ -217,8 +219,8 @@ fn entry_head<C: RaftTypeConfig>(body: &[u8]) -> Result<EntryHead<C>, CodecError
 const PROPOSAL_VARIANT: u32 = 1;
 const MEMBERSHIP_VARIANT: u32 = 2;
 
-/// Finds out why an entry cannot be decoded. If only the application's proposal is wrong, the error says so and names
-/// the entry.
+/// Finds out why an entry cannot be decoded. If only the application's proposal is wrong, the error says so
+/// and names the entry.
 fn not_decoded<C: RaftTypeConfig>(body: &[u8], cause: String) -> CodecError {
     match postcard::take_from_bytes::<Head<C>>(body) {
         Ok(((_, log_id, _, PROPOSAL_VARIANT), _)) => CodecError::Proposal {

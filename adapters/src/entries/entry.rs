@@ -8,17 +8,18 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use crate::{LogIdOf, MembershipOf, RaftTypeConfig};
 
-/// The weight of an entry in addition to its payload, in bytes. It stands for the entry itself, its place in a batch
-/// and its encoded header.
+/// The weight of an entry in addition to its payload, in bytes. It stands for the entry itself, its place in
+/// a batch and its encoded header.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
-/// The weight that the entry of this proposal will have, in bytes. The same as [`RaftEntry::size`] of that entry.
+/// The weight that the entry of this proposal will have, in bytes. The same as [`RaftEntry::size`] of that
+/// entry.
 pub fn proposal_weight<C: RaftTypeConfig>(data: &C::D) -> u64 {
     ENTRY_OVERHEAD_BYTES + codec::encoded_size(data)
 }
 
-/// The flag of an entry that contains a membership with a cluster version. Release 0.1.0 knows no flags: it refuses the
-/// entry and reports that a newer release wrote it.
+/// The flag of an entry that contains a membership with a cluster version. Release 0.1.0 knows no flags: it
+/// refuses the entry and reports that a newer release wrote it.
 const STATES_VERSION: u32 = 1;
 /// The flag of an entry kind that does not exist in any release. Tests use it to imitate a newer release.
 #[cfg(feature = "next-release")]
@@ -31,14 +32,14 @@ pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION;
 #[cfg(feature = "next-release")]
 pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | MADE_UP;
 
-/// Identifies one write of a client, so that a repeated write can be recognised. [`ClientSessions`](crate::ClientSessions)
-/// does this.
+/// Identifies one write of a client, so that a repeated write can be recognised.
+/// [`ClientSessions`](crate::ClientSessions) does this.
 ///
-/// In a blank entry it has another meaning: it opens the session `client_id`, or, with the id [`TIME`](Self::TIME), it tells
-/// the state machines how many milliseconds have passed.
+/// In a blank entry it has another meaning: it opens the session `client_id`, or, with the id
+/// [`TIME`](Self::TIME), it tells the state machines how many milliseconds have passed.
 ///
-/// The stored form has had a field for it from the first release on, but release 0.1.0 ignores it. So it is used only in
-/// clusters of [`ClusterVersion::SESSIONS`].
+/// The stored form has had a field for it from the first release on, but release 0.1.0 ignores it. So it is
+/// used only in clusters of [`ClusterVersion::SESSIONS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientSession {
     /// The id of the session. No other session ever has the same.
@@ -48,8 +49,9 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
-    /// No session has this id. A blank entry with it says in `sequence` how many milliseconds have passed since the last
-    /// such entry, at least. From this, all state machines know alike which sessions have expired.
+    /// No session has this id. A blank entry with it says in `sequence` how many milliseconds have passed
+    /// since the last such entry, at least. From this, all state machines know alike which sessions have
+    /// expired.
     pub const TIME: u128 = 0;
 }
 

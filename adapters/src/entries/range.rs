@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::few::Few;
 use crate::{Entry, EntryBatch, EntryRun, LogIdOf, RaftTypeConfig};
 
-/// A part of a batch, never empty. Its indexes and its weight are stored here, because the batch may no longer be in
-/// the processor's caches.
+/// A part of a batch, never empty. Its indexes and its weight are stored here, because the batch may no
+/// longer be in the processor's caches.
 struct BatchSlice<C: RaftTypeConfig> {
     batch: Arc<EntryBatch<C>>,
     /// The log index of its first entry.
@@ -95,7 +95,8 @@ impl<C: RaftTypeConfig> EntryRange<C> {
         if entries.is_empty() { Self::empty() } else { Self::from_batch(EntryBatch::new(entries)) }
     }
 
-    /// Like [`from_entries`](Self::from_entries), if the caller already knows the weight of all entries together.
+    /// Like [`from_entries`](Self::from_entries), if the caller already knows the weight of all entries
+    /// together.
     ///
     /// # Panics
     /// Like [`EntryBatch::weighed`], but `entries` may be empty.
@@ -128,7 +129,8 @@ impl<C: RaftTypeConfig> EntryRange<C> {
         self.parts.iter().map(|part| part.count as usize).sum()
     }
 
-    /// The weight of the entries in memory, in bytes: the sum of [`RaftEntry::size`](openraft_engine::RaftEntry::size).
+    /// The weight of the entries in memory, in bytes: the sum of
+    /// [`RaftEntry::size`](openraft_engine::RaftEntry::size).
     pub fn weight(&self) -> u64 {
         self.parts.iter().map(BatchSlice::weight).sum()
     }
@@ -211,13 +213,14 @@ impl<C: RaftTypeConfig> EntryRange<C> {
         Self { parts }
     }
 
-    /// The encoded entries, as they are written to the disk and the network. Each batch is encoded once, when this is
-    /// first needed, and the bytes are shared.
+    /// The encoded entries, as they are written to the disk and the network. Each batch is encoded once, when
+    /// this is first needed, and the bytes are shared.
     pub fn encoded(&self) -> Vec<Bytes> {
         self.parts.iter().map(|part| part.batch.encoded(part.range())).collect()
     }
 
-    /// The same bytes as [`encoded`](Self::encoded), borrowed. This is cheaper for a store that copies them at once.
+    /// The same bytes as [`encoded`](Self::encoded), borrowed. This is cheaper for a store that copies them
+    /// at once.
     pub fn encoded_slices(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().map(|part| part.batch.encoded_slice(part.range()))
     }

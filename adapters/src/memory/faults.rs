@@ -41,15 +41,16 @@ pub struct Transit<NID> {
 pub enum Fate {
     /// It arrives at once.
     Deliver,
-    /// It arrives after this time, on the sender's clock. On a stream, it does not overtake the messages before it.
+    /// It arrives after this time, on the sender's clock. On a stream, it does not overtake the messages
+    /// before it.
     Delay(Duration),
-    /// It is lost, and so are the later messages of the same stream. The sender notices it only when its time limit is
-    /// over.
+    /// It is lost, and so are the later messages of the same stream. The sender notices it only when its time
+    /// limit is over.
     Drop,
 }
 
-/// Decides what happens to each message, unless the connection is cut. It is called in the order of sending, while the
-/// router is locked, so it must not call the router. Closures implement it.
+/// Decides what happens to each message, unless the connection is cut. It is called in the order of sending,
+/// while the router is locked, so it must not call the router. Closures implement it.
 pub trait Faults<NID>: Send + 'static {
     /// Returns what happens to this message.
     fn fate(&mut self, message: &Transit<NID>) -> Fate;
@@ -61,7 +62,8 @@ impl<NID, F: FnMut(&Transit<NID>) -> Fate + Send + 'static> Faults<NID> for F {
     }
 }
 
-/// Loses and delays messages at random. With the same seed and the same order of messages, the result is the same.
+/// Loses and delays messages at random. With the same seed and the same order of messages, the result is the
+/// same.
 #[derive(Debug)]
 pub struct RandomFaults {
     rng: SmallRng,
@@ -70,8 +72,8 @@ pub struct RandomFaults {
 }
 
 impl RandomFaults {
-    /// Loses the share `loss` of the messages (0 to 1), and delays the others by a random time from `delay`. If `delay`
-    /// is empty, they are not delayed.
+    /// Loses the share `loss` of the messages (0 to 1), and delays the others by a random time from `delay`.
+    /// If `delay` is empty, they are not delayed.
     ///
     /// # Panics
     /// If `loss` is not between 0 and 1.

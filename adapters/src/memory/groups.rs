@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use super::{MemDisk, MemSnapshots};
 use crate::{GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError};
 
-/// The stores of all groups of one node. It is cheap to clone, and all clones are the same stores. They survive when the
-/// node ends.
+/// The stores of all groups of one node. It is cheap to clone, and all clones are the same stores. They
+/// survive when the node ends.
 pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 
 struct GroupStores<C: RaftTypeConfig> {
@@ -50,12 +50,14 @@ impl<C: RaftTypeConfig> MemGroups<C> {
         Self(Arc::new(Mutex::new(groups)))
     }
 
-    /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open) takes.
+    /// The snapshots of a group, in the form that [`MemStateMachine::open`](super::MemStateMachine::open)
+    /// takes.
     pub fn mem_snapshots(&self, group: u64) -> MemSnapshots<C> {
         self.of_group(group).1
     }
 
-    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes long.
+    /// For tests: from now on, the log of `group` counts as [old](GroupStore::old_logs), and as so many bytes
+    /// long.
     pub fn mark_old(&self, group: u64, bytes: u64) {
         self.lock().old_logs.insert(group, bytes);
     }

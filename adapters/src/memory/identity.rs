@@ -9,8 +9,8 @@ use openraft_engine::ClusterId;
 
 use crate::{Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError};
 
-/// The identity of one node, and the stores that it has recorded for other nodes. To simulate a restart, a test keeps it
-/// in an `Arc` and gives it to the new node.
+/// The identity of one node, and the stores that it has recorded for other nodes. To simulate a restart, a
+/// test keeps it in an `Arc` and gives it to the new node.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -33,8 +33,8 @@ struct Records<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> MemIdentity<C> {
-    /// A store with this identity, which has recorded no other node. A node that is to form or join a cluster has no
-    /// `cluster_id` yet. A node that has lost its log must get a new store id.
+    /// A store with this identity, which has recorded no other node. A node that is to form or join a cluster
+    /// has no `cluster_id` yet. A node that has lost its log must get a new store id.
     pub fn new(identity: Identity<C::NodeId>) -> Self {
         Self(Mutex::new(Records { own: identity, peers: BTreeMap::new() }))
     }

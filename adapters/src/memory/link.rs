@@ -1,4 +1,5 @@
-//! The connection from one node to another, for single calls and snapshots. `stream` has the streams of appends.
+//! The connection from one node to another, for single calls and snapshots. `stream` has the streams of
+//! appends.
 
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::{
     SnapshotSink, SnapshotSource,
 };
 
-/// The size of the chunks in which a snapshot is sent. There are several, so that faults can also happen in the middle.
+/// The size of the chunks in which a snapshot is sent. There are several, so that faults can also happen in
+/// the middle.
 const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 
 /// The connection from one node to another.
@@ -45,8 +47,9 @@ impl<C: RaftTypeConfig> Clone for MemNetwork<C> {
     }
 }
 
-/// Delivers a message after `delay`, in a task of its own, so that it arrives even if the sender no longer waits for it.
-/// `delivery` returns `None` if the message is lost. Then the sender waits until its time limit is over.
+/// Delivers a message after `delay`, in a task of its own, so that it arrives even if the sender no longer
+/// waits for it. `delivery` returns `None` if the message is lost. Then the sender waits until its time limit
+/// is over.
 pub(super) async fn deliver_late<T: Send + 'static>(
     env: &Env,
     delay: Duration,
@@ -145,8 +148,8 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
         deliver_late(&self.env, delay, delivery).await.unwrap_or_else(|| Err(gone(self.to)))
     }
 
-    /// Handles one part of a snapshot: the request, then `step`, then the answer. Faults may lose or delay request and
-    /// answer.
+    /// Handles one part of a snapshot: the request, then `step`, then the answer. Faults may lose or delay
+    /// request and answer.
     async fn snapshot_step<T>(
         &self,
         within: Duration,

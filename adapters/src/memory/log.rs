@@ -19,7 +19,8 @@ pub(super) enum Submission<C: RaftTypeConfig> {
     Repair(EntryRange<C>),
 }
 
-/// The content of a log. Entries stay in the ranges in which they were appended. Slicing a range copies no entry.
+/// The content of a log. Entries stay in the ranges in which they were appended. Slicing a range copies no
+/// entry.
 pub(super) struct Log<C: RaftTypeConfig> {
     vote: SavedVoteOf<C>,
     purged: Option<LogIdOf<C>>,
@@ -76,8 +77,8 @@ impl<C: RaftTypeConfig> Log<C> {
         self.committed = Some(committed);
     }
 
-    /// Carries out one write. If [`RaftLogStorage`](crate::RaftLogStorage) does not allow this write, it is refused and
-    /// changes nothing.
+    /// Carries out one write. If [`RaftLogStorage`](crate::RaftLogStorage) does not allow this write, it is
+    /// refused and changes nothing.
     pub(super) fn carry_out(&mut self, submission: Submission<C>) -> Result<(), StorageError> {
         match submission {
             Submission::SaveVote(vote) => self.vote = vote,
@@ -201,8 +202,8 @@ impl<C: RaftTypeConfig> Log<C> {
                 break;
             }
         }
-        // If a leader's first entry was purged, but a later one is still there, that one becomes its first entry in
-        // this log.
+        // If a leader's first entry was purged, but a later one is still there, that one becomes its first
+        // entry in this log.
         while self.leader_starts.front().is_some_and(|id| id.index < first) {
             self.leader_starts.pop_front();
         }

@@ -19,13 +19,13 @@ use crate::{
     SavedVoteOf, StorageError,
 };
 
-/// The content of a [`MemLogStore`], which survives when the store is dropped. It is cheap to clone, and all clones are
-/// the same disk.
+/// The content of a [`MemLogStore`], which survives when the store is dropped. It is cheap to clone, and all
+/// clones are the same disk.
 ///
 /// On a disk from [`new`](MemDisk::new), each write is durable before the call returns. On a disk from
-/// [`held`](MemDisk::held), writes wait until [`flush`](MemDisk::flush) is called, and [`crash`](MemDisk::crash)
-/// decides how many of the waiting writes survive. So a test can produce every state in which a real disk may be after
-/// a crash.
+/// [`held`](MemDisk::held), writes wait until [`flush`](MemDisk::flush) is called, and
+/// [`crash`](MemDisk::crash) decides how many of the waiting writes survive. So a test can produce every
+/// state in which a real disk may be after a crash.
 ///
 /// ```
 /// # openraft_adapters::declare_raft_types!(T: D = String);
@@ -77,8 +77,8 @@ impl<C: RaftTypeConfig> SharedDisk<C> {
 }
 
 struct Disk<C: RaftTypeConfig> {
-    /// Counts how often the disk was opened or crashed. A store that was opened earlier has a smaller number, and its
-    /// calls fail.
+    /// Counts how often the disk was opened or crashed. A store that was opened earlier has a smaller number,
+    /// and its calls fail.
     life: u64,
     /// The state after all writes, durable or not. Reads use it.
     log: Log<C>,
@@ -122,8 +122,8 @@ impl Damage {
     }
 }
 
-/// What a held disk also needs: the durable state, and the writes that are not durable yet. Together they result in
-/// `Disk::log`.
+/// What a held disk also needs: the durable state, and the writes that are not durable yet. Together they
+/// result in `Disk::log`.
 struct HeldWrites<C: RaftTypeConfig> {
     durable: Log<C>,
     unflushed: VecDeque<Unflushed<C>>,
@@ -169,7 +169,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         Self::with(None, Arc::default())
     }
 
-    /// An empty disk for another group of the same node. If one of them is [set back](MemDisk::set_back), all are.
+    /// An empty disk for another group of the same node. If one of them is [set back](MemDisk::set_back), all
+    /// are.
     pub fn another_group(&self) -> Self {
         Self::with(None, self.shared.set_back.clone())
     }
@@ -185,8 +186,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), set_back }) }
     }
 
-    /// Opens the store. Writes that are not flushed yet are lost. A store that was opened before fails from now on, as
-    /// if its process had ended.
+    /// Opens the store. Writes that are not flushed yet are lost. A store that was opened before fails from
+    /// now on, as if its process had ended.
     pub fn open(&self) -> Arc<MemLogStore<C>> {
         self.crash(0);
         let life = self.shared.lock().life;
@@ -203,8 +204,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.shared.lock().log.state().log_bytes
     }
 
-    /// Makes the oldest `count` waiting writes durable, or all if there are fewer. Calls their completions in order,
-    /// and returns their number.
+    /// Makes the oldest `count` waiting writes durable, or all if there are fewer. Calls their completions in
+    /// order, and returns their number.
     ///
     /// Call this from only one task at a time. Otherwise the completions of two calls may be mixed.
     pub fn flush(&self, count: usize) -> usize {
@@ -226,16 +227,16 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.flush(usize::MAX)
     }
 
-    /// Simulates a power failure. The oldest `keep` of the waiting writes survive, the others are lost. The store that
-    /// was open fails from now on, and all its remaining completions report an error. If the disk is not held, only a
-    /// committed log id can be lost, if no write came after it.
+    /// Simulates a power failure. The oldest `keep` of the waiting writes survive, the others are lost. The
+    /// store that was open fails from now on, and all its remaining completions report an error. If the disk
+    /// is not held, only a committed log id can be lost, if no write came after it.
     pub fn crash(&self, keep: usize) {
         self.crash_tearing(keep, 0);
     }
 
-    /// Like [`crash`](MemDisk::crash), but during the next write after those that survive. If that is an append, its
-    /// first entries survive too, at most `entries` of them. [`RaftLogStorage`] does not allow this state, but Raft can
-    /// handle it.
+    /// Like [`crash`](MemDisk::crash), but during the next write after those that survive. If that is an
+    /// append, its first entries survive too, at most `entries` of them. [`RaftLogStorage`] does not allow
+    /// this state, but Raft can handle it.
     pub fn crash_tearing(&self, keep: usize, entries: u64) {
         let lost = {
             let mut disk = self.shared.lock();
@@ -257,8 +258,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         }
     }
 
-    /// Breaks the disk for writing: all waiting writes and all later ones fail with `reason`, until the store is opened
-    /// again. Waiting writes are lost. Reads still work.
+    /// Breaks the disk for writing: all waiting writes and all later ones fail with `reason`, until the store
+    /// is opened again. Waiting writes are lost. Reads still work.
     pub fn fail(&self, reason: impl ToString) {
         let error = StorageError::message("writing to the disk in memory", reason);
         let failed: Vec<Unflushed<C>> = {
@@ -271,8 +272,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         }
     }
 
-    /// Breaks the disk for reading: every read of the log fails with `reason`, until the store is opened again or
-    /// [`mend_reads`](MemDisk::mend_reads) is called. Writes still work.
+    /// Breaks the disk for reading: every read of the log fails with `reason`, until the store is opened
+    /// again or [`mend_reads`](MemDisk::mend_reads) is called. Writes still work.
     pub fn fail_reads(&self, reason: impl ToString) {
         self.shared.lock().unreadable =
             Some(StorageError::message("reading from the disk in memory", reason));
@@ -283,9 +284,9 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.shared.lock().unreadable = None;
     }
 
-    /// Damages the stored entry at `index`. From now on, every read that includes it fails with an error that names it,
-    /// also after a crash, until the entry is truncated, purged or repaired. Nothing else reports the damage. Only a durable
-    /// entry can be damaged: returns whether there was one.
+    /// Damages the stored entry at `index`. From now on, every read that includes it fails with an error that
+    /// names it, also after a crash, until the entry is truncated, purged or repaired. Nothing else reports
+    /// the damage. Only a durable entry can be damaged: returns whether there was one.
     pub fn rot(&self, index: u64) -> bool {
         let mut disk = self.shared.lock();
         let durable = disk.held.as_ref().map_or(&disk.log, |held| &held.durable);
@@ -296,8 +297,8 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         there
     }
 
-    /// Damages the stored vote. The store then returns it as [lost](openraft_engine::SavedVote::lost), unless another vote is
-    /// saved before.
+    /// Damages the stored vote. The store then returns it as [lost](openraft_engine::SavedVote::lost), unless
+    /// another vote is saved before.
     pub fn rot_vote(&self) {
         self.shared.lock().damage.vote = true;
     }
@@ -339,8 +340,8 @@ fn closed() -> StorageError {
     StorageError::message("using a store in memory", "it crashed, or its disk was opened again")
 }
 
-/// A log store in memory, opened by [`MemDisk::open`]. It shares the entries with the caller of `append`, and neither
-/// copies nor encodes them.
+/// A log store in memory, opened by [`MemDisk::open`]. It shares the entries with the caller of `append`, and
+/// neither copies nor encodes them.
 pub struct MemLogStore<C: RaftTypeConfig> {
     shared: Arc<SharedDisk<C>>,
     life: u64,
@@ -361,7 +362,8 @@ impl<C: RaftTypeConfig> MemLogStore<C> {
         }
     }
 
-    /// Takes one write. Returns the completion if the caller must call it now, when the disk is no longer locked.
+    /// Takes one write. Returns the completion if the caller must call it now, when the disk is no longer
+    /// locked.
     fn take(
         &self,
         submission: Submission<C>,

@@ -1,10 +1,11 @@
-//! Adapters in memory, for tests, for simulation, and for an application's own unit tests. Everything is lost when the
-//! process ends. To simulate a crash, a test keeps the handles [`MemDisk`] and [`MemSnapshots`], which contain what
-//! survives it.
+//! Adapters in memory, for tests, for simulation, and for an application's own unit tests. Everything is lost
+//! when the process ends. To simulate a crash, a test keeps the handles [`MemDisk`] and [`MemSnapshots`],
+//! which contain what survives it.
 //!
 //! # A node in memory, and its restart
 //!
-//! A test keeps the handles and gives their stores to the core. To restart the node, it opens the stores again.
+//! A test keeps the handles and gives their stores to the core. To restart the node, it opens the stores
+//! again.
 //!
 //! ```
 //! use openraft_adapters::memory::{MemApp, MemDisk, MemRouter, MemStateMachine};
@@ -42,8 +43,10 @@
 //!
 //! # Layout
 //!
-//! - [`MemDisk`], [`MemLogStore`]: a log store. A test decides when writes are durable and what a crash leaves.
-//! - [`MemApp`], [`MemStateMachine`], [`MemStateReader`]: a state machine that consists of one value and one function.
+//! - [`MemDisk`], [`MemLogStore`]: a log store. A test decides when writes are durable and what a crash
+//!   leaves.
+//! - [`MemApp`], [`MemStateMachine`], [`MemStateReader`]: a state machine that consists of one value and one
+//!   function.
 //! - [`MemSnapshots`]: the snapshots, which survive the state machine.
 //! - [`MemIdentity`]: which node and cluster these stores belong to.
 //! - [`MemGroups`]: the stores of all groups of a node.

@@ -18,11 +18,13 @@ use crate::{
     RaftNetworkFactory, RaftServer, RaftTypeConfig,
 };
 
-/// Carries messages between the nodes of one process. It is cheap to clone, and all clones are the same network.
+/// Carries messages between the nodes of one process. It is cheap to clone, and all clones are the same
+/// network.
 ///
-/// Nodes are found by their ids; addresses are ignored. A call to a node that is not registered fails at once. If the
-/// connection is [cut](MemRouter::cut), messages are lost, and the sender waits until its time limit is over, as on a
-/// real network. The receiver shares the entries with the sender; they are neither copied nor encoded.
+/// Nodes are found by their ids; addresses are ignored. A call to a node that is not registered fails at
+/// once. If the connection is [cut](MemRouter::cut), messages are lost, and the sender waits until its time
+/// limit is over, as on a real network. The receiver shares the entries with the sender; they are neither
+/// copied nor encoded.
 ///
 /// ```no_run
 /// # openraft_adapters::declare_raft_types!(T: D = String);
@@ -94,7 +96,8 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         Self { shared: Arc::new(RouterState { topology: Mutex::new(topology), version: AtomicU64::new(0) }) }
     }
 
-    /// The network for the node `node`, at first for its group 0. Its time limits and delays use the clock of `env`.
+    /// The network for the node `node`, at first for its group 0. Its time limits and delays use the clock of
+    /// `env`.
     pub fn factory(&self, node: C::NodeId, env: Env) -> MemNetworkFactory<C> {
         MemNetworkFactory { shared: self.shared.clone(), node, group: 0, env }
     }
@@ -111,7 +114,8 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         });
     }
 
-    /// Removes `node` with all its groups, as if its process had ended: calls to it fail, and streams to it break.
+    /// Removes `node` with all its groups, as if its process had ended: calls to it fail, and streams to it
+    /// break.
     pub fn unregister(&self, node: C::NodeId) {
         self.change(|topology| {
             topology.servers.retain(|(other, _), _| *other != node);
@@ -131,8 +135,8 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         Arc::new(MemMailboxes { router: self.clone(), node, address })
     }
 
-    /// Loses all messages from `from` to `to`; the other direction still works. This includes answers: `from` receives
-    /// requests from `to`, but its answers are lost.
+    /// Loses all messages from `from` to `to`; the other direction still works. This includes answers: `from`
+    /// receives requests from `to`, but its answers are lost.
     pub fn cut(&self, from: C::NodeId, to: C::NodeId) {
         self.change(|topology| {
             topology.cuts.insert((from, to));
@@ -165,8 +169,8 @@ impl<C: RaftTypeConfig> MemRouter<C> {
         });
     }
 
-    /// Repairs all connections. Messages that were lost stay lost, and [`set_faults`](MemRouter::set_faults) stays in
-    /// force.
+    /// Repairs all connections. Messages that were lost stay lost, and [`set_faults`](MemRouter::set_faults)
+    /// stays in force.
     pub fn heal(&self) {
         self.change(|topology| topology.cuts.clear());
     }
@@ -273,7 +277,8 @@ impl<C: RaftTypeConfig> RaftNetworkFactory<C> for MemNetworkFactory<C> {
 
 #[async_trait]
 impl<C: RaftTypeConfig> GroupNetwork<C> for MemNetworkFactory<C> {
-    /// Fails at once if the connection is cut. For faults, the request is of the kind [`MessageKind::ReadIndex`].
+    /// Fails at once if the connection is cut. For faults, the request is of the kind
+    /// [`MessageKind::ReadIndex`].
     async fn ask_about_group(
         &self,
         node: &C::Node,

@@ -11,8 +11,8 @@ use crate::{
     StorageError, StoredMembershipOf,
 };
 
-/// The current snapshot of one node, and one that was received but is not installed yet. It is cheap to clone, and all
-/// clones contain the same snapshots.
+/// The current snapshot of one node, and one that was received but is not installed yet. It is cheap to
+/// clone, and all clones contain the same snapshots.
 pub struct MemSnapshots<C: RaftTypeConfig> {
     kept: Arc<Mutex<StoredSnapshots<C>>>,
 }
@@ -72,7 +72,8 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
         Self { kept: Arc::new(Mutex::new(StoredSnapshots { current: None, received: None, built: 0 })) }
     }
 
-    /// Damages the content of the current snapshot: it cannot be read any more. Returns whether there was one.
+    /// Damages the content of the current snapshot: it cannot be read any more. Returns whether there was
+    /// one.
     pub fn rot(&self) -> bool {
         let mut kept = self.lock();
         let Some(current) = &kept.current else { return false };
@@ -94,8 +95,8 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
         self.lock().current.clone()
     }
 
-    /// Stores a snapshot that was built here. If a snapshot that covers more was installed meanwhile, that one stays
-    /// the current one.
+    /// Stores a snapshot that was built here. If a snapshot that covers more was installed meanwhile, that
+    /// one stays the current one.
     pub(super) fn built(
         &self,
         last_log_id: Option<LogIdOf<C>>,

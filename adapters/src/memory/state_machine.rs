@@ -19,12 +19,13 @@ use crate::{
     StorageError, StoredMembershipOf, codec,
 };
 
-/// An application's state as a value. Its default is the state before the first entry. It is cloned to make a snapshot,
-/// which serde then writes and reads.
+/// An application's state as a value. Its default is the state before the first entry. It is cloned to make a
+/// snapshot, which serde then writes and reads.
 pub trait MemApp<C: RaftTypeConfig>:
     Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static
 {
-    /// Executes one proposal. Must be deterministic: the same proposals give the same state and replies on every node.
+    /// Executes one proposal. Must be deterministic: the same proposals give the same state and replies on
+    /// every node.
     fn apply(&mut self, log_id: LogIdOf<C>, proposal: &C::D) -> C::R;
 
     /// See [`RaftStateMachine::state_hash`].
@@ -85,8 +86,8 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
         Self::open(MemSnapshots::new())
     }
 
-    /// The state machine of a node that already has `snapshots`, for example after a restart. It restores the current
-    /// one when the core calls `last_applied`.
+    /// The state machine of a node that already has `snapshots`, for example after a restart. It restores the
+    /// current one when the core calls `last_applied`.
     pub fn open(snapshots: MemSnapshots<C>) -> Self {
         let state = MachineState {
             last_applied: None,
@@ -106,8 +107,8 @@ impl<C: RaftTypeConfig, A: MemApp<C>> MemStateMachine<C, A> {
         Self { keeps_sessions: true, ..self }
     }
 
-    /// Returns a handle that reads the state, with everything that this node has applied. It remains valid after the
-    /// state machine was dropped.
+    /// Returns a handle that reads the state, with everything that this node has applied. It remains valid
+    /// after the state machine was dropped.
     pub fn reader(&self) -> MemStateReader<C, A> {
         MemStateReader { state: self.state.clone() }
     }

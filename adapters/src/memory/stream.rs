@@ -1,4 +1,5 @@
-//! Streams of appends: a fast one for connections without faults, and one whose messages can be lost or delayed.
+//! Streams of appends: a fast one for connections without faults, and one whose messages can be lost or
+//! delayed.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -22,8 +23,8 @@ use crate::{
 
 type ReplyOf<C> = AppendReply<<C as RaftTypeConfig>::NodeId>;
 
-/// The time limit of the oldest message without a reply. All messages of a stream have the same time limit, so one
-/// timer is enough. It is set again only when it has rung for a message that was already answered.
+/// The time limit of the oldest message without a reply. All messages of a stream have the same time limit,
+/// so one timer is enough. It is set again only when it has rung for a message that was already answered.
 #[derive(Default)]
 struct OldestDeadline(Alarm);
 
@@ -209,8 +210,8 @@ impl<C: RaftTypeConfig> FaultyStream<C> {
     }
 }
 
-/// Delivers the requests of one stream, each when it is due, and in order. Continues after the stream was dropped until
-/// all requests are delivered: a message may arrive after the sender has given up.
+/// Delivers the requests of one stream, each when it is due, and in order. Continues after the stream was
+/// dropped until all requests are delivered: a message may arrive after the sender has given up.
 async fn deliver_in_order<C: RaftTypeConfig>(
     link: MemNetwork<C>,
     mut queue: mpsc::UnboundedReceiver<(Timestamp, AppendEntriesRequest<C>)>,
@@ -222,7 +223,8 @@ async fn deliver_in_order<C: RaftTypeConfig>(
             link.env.sleep_until(due).await;
         }
         if link.shared.is_cut(link.from, link.to) {
-            // This message and all later ones are lost. The sender notices it only when its time limit is over.
+            // This message and all later ones are lost. The sender notices it only when its time limit is
+            // over.
             while queue.recv().await.is_some() {}
             return;
         }

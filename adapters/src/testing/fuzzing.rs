@@ -1,7 +1,8 @@
 //! Decoders as plain functions on bytes, for property tests and fuzzing. Not for applications.
 //!
 //! Each package that reads bytes from disks or other nodes lists its decoders in a module with this name.
-//! `openraft-hostile` tests them all and defines what they must guarantee. `docs/internals/hostile-input.md` has the table.
+//! `openraft-hostile` tests them all and defines what they must guarantee. `docs/internals/hostile-input.md`
+//! has the table.
 
 use bytes::Bytes;
 use openraft_engine::{BasicNode, ClusterVersion, LogId, Membership, RaftEntry, StoreId};
@@ -36,19 +37,20 @@ pub struct Decoder {
 pub enum Cut {
     /// It is always refused.
     Refused,
-    /// It refuses the input. Or, if the input was cut between two parts, it returns exactly the parts that are there.
+    /// It refuses the input. Or, if the input was cut between two parts, it returns exactly the parts that
+    /// are there.
     Whole,
     /// Any result is allowed, because the input is a text that people write.
     Anything,
 }
 
-/// How much memory serde reserves at most for a collection because of the length that the input claims, before any
-/// element was read. A collection inside it may take the same again.
+/// How much memory serde reserves at most for a collection because of the length that the input claims,
+/// before any element was read. A collection inside it may take the same again.
 pub const SERDE_BASE_BYTES: u64 = 2 * 1024 * 1024 + 64 * 1024;
 
 crate::declare_raft_types!(
-    /// The types with which decoders run that are generic over the application: a proposal with fields of several
-    /// kinds.
+    /// The types with which decoders run that are generic over the application: a proposal with fields of
+    /// several kinds.
     pub Types: D = (String, Vec<u8>, Option<u64>)
 );
 
@@ -61,8 +63,8 @@ pub const DECODERS: &[Decoder] = &[
         guarded: false,
         cut: Cut::Whole,
         memory_base: SERDE_BASE_BYTES,
-        // The smallest entry has about ten bytes in the input. In memory it has about two hundred, and twice that while
-        // a vector grows.
+        // The smallest entry has about ten bytes in the input. In memory it has about two hundred, and twice
+        // that while a vector grows.
         memory_per_byte: 100,
     },
     Decoder {

@@ -1,4 +1,5 @@
-//! `Durable`: turns a simpler log store, whose calls return when the write is durable, into a [`RaftLogStorage`].
+//! `Durable`: turns a simpler log store, whose calls return when the write is durable, into a
+//! [`RaftLogStorage`].
 
 #[cfg(test)]
 mod tests;
@@ -18,14 +19,17 @@ use crate::{
     SavedVoteOf, StorageError,
 };
 
-/// The most bytes of appends that are merged into one call. This limits how long the first append waits for the last.
+/// The most bytes of appends that are merged into one call. This limits how long the first append waits for
+/// the last.
 const MERGED_APPENDS_MAX_BYTES: u64 = 8 << 20;
 
-/// A log store that is easy to write: there is one call at a time, and when a call returns, its write is durable.
+/// A log store that is easy to write: there is one call at a time, and when a call returns, its write is
+/// durable.
 ///
-/// [`Durable`] turns it into a [`RaftLogStorage`]. It makes a call only after the previous one has returned, and after
-/// an error it writes nothing more. After a crash during a call, the store must contain either the state before the
-/// call or the state after it. After a crash during an append, it may also contain only the first of the new entries.
+/// [`Durable`] turns it into a [`RaftLogStorage`]. It makes a call only after the previous one has returned,
+/// and after an error it writes nothing more. After a crash during a call, the store must contain either the
+/// state before the call or the state after it. After a crash during an append, it may also contain only the
+/// first of the new entries.
 #[async_trait]
 pub trait SimpleLogStore<C: RaftTypeConfig>: Send + 'static {
     /// Returns what the store contains; see [`RaftLogStorage::log_state`].
@@ -40,14 +44,15 @@ pub trait SimpleLogStore<C: RaftTypeConfig>: Send + 'static {
     /// Like [`RaftLogReader::read`].
     async fn read(&mut self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError>;
 
-    /// Replaces the vote and the longest promise that may be given under it, both together. Durable when it returns.
+    /// Replaces the vote and the longest promise that may be given under it, both together. Durable when it
+    /// returns.
     ///
     /// # Errors
     /// If the vote could not be made durable.
     async fn save_vote(&mut self, vote: SavedVoteOf<C>) -> Result<(), StorageError>;
 
-    /// Appends entries. There is at least one, and the first has the index after the last entry of the log. Durable
-    /// when it returns.
+    /// Appends entries. There is at least one, and the first has the index after the last entry of the log.
+    /// Durable when it returns.
     ///
     /// # Errors
     /// If the entries could not be made durable.
@@ -59,7 +64,8 @@ pub trait SimpleLogStore<C: RaftTypeConfig>: Send + 'static {
     /// If the change could not be made durable.
     async fn truncate(&mut self, since: u64) -> Result<(), StorageError>;
 
-    /// Removes the entries up to and including `upto`, which may be after the last entry. Durable when it returns.
+    /// Removes the entries up to and including `upto`, which may be after the last entry. Durable when it
+    /// returns.
     ///
     /// # Errors
     /// If the change could not be made durable.
@@ -74,8 +80,8 @@ pub trait SimpleLogStore<C: RaftTypeConfig>: Send + 'static {
 
 /// Runs a [`SimpleLogStore`] on a task of its own, and merges appends that wait into one call.
 ///
-/// A read waits for the writes that were submitted before it. The task ends, and drops the store, when the `Durable`
-/// and all its readers were dropped and all writes are done; see [`closed`](Durable::closed).
+/// A read waits for the writes that were submitted before it. The task ends, and drops the store, when the
+/// `Durable` and all its readers were dropped and all writes are done; see [`closed`](Durable::closed).
 pub struct Durable<C: RaftTypeConfig> {
     requests: mpsc::UnboundedSender<Request<C>>,
     closed: Shared<oneshot::Receiver<()>>,
@@ -87,8 +93,8 @@ impl<C: RaftTypeConfig> fmt::Debug for Durable<C> {
     }
 }
 
-/// A request to the task. The queue has no limit of its own, because the core limits the bytes of entries that are not
-/// flushed.
+/// A request to the task. The queue has no limit of its own, because the core limits the bytes of entries
+/// that are not flushed.
 enum Request<C: RaftTypeConfig> {
     State(oneshot::Sender<Result<LogState<C>, StorageError>>),
     Read(Range<u64>, u64, oneshot::Sender<Result<EntryRange<C>, ReadError>>),
@@ -117,14 +123,15 @@ impl<C: RaftTypeConfig> Durable<C> {
         Self { requests, closed: closed.shared() }
     }
 
-    /// Completes when the task has ended and the store was dropped. Then the store may be opened again. To wait for
-    /// this, call it first, then drop the `Durable` and its readers, and then await the future.
+    /// Completes when the task has ended and the store was dropped. Then the store may be opened again. To
+    /// wait for this, call it first, then drop the `Durable` and its readers, and then await the future.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<C> {
         // The sender never sends anything; it is dropped.
         self.closed.clone().map(|_| ())
     }
 
-    /// Sends a request to the task. If the task has ended, the request is dropped, and its completion reports an error.
+    /// Sends a request to the task. If the task has ended, the request is dropped, and its completion reports
+    /// an error.
     fn submit(&self, request: Request<C>) {
         let _ = self.requests.send(request);
     }
@@ -244,8 +251,8 @@ impl<C: RaftTypeConfig, S: SimpleLogStore<C>> Task<C, S> {
                     entries.push(more);
                     completions.push(flushed);
                 }
-                // This may write the committed log id before the entries that were submitted ahead of it. After a
-                // restart it counts only if the log contains its entry.
+                // This may write the committed log id before the entries that were submitted ahead of it.
+                // After a restart it counts only if the log contains its entry.
                 Ok(Request::Hint(committed)) => self.hint = Some(committed),
                 Ok(other) => self.put_back = Some(other),
                 Err(_) => break,

@@ -1,4 +1,5 @@
-//! Several groups on one node: what the node stores of each, how their replicas come and go, and how messages find them.
+//! Several groups on one node: what the node stores of each, how their replicas come and go, and how messages
+//! find them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use crate::{NetworkError, RaftLogStorage, RaftServer, RaftTypeConfig, SnapshotSt
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct GroupRecord<N: Node> {
-    /// The id of the replica's store. It is drawn when the replica is created, so a replica that was removed and created
-    /// again is never taken for the earlier one.
+    /// The id of the replica's store. It is drawn when the replica is created, so a replica that was removed
+    /// and created again is never taken for the earlier one.
     pub store_id: StoreId,
     /// The random id of the group. `None` until the group has admitted the replica.
     pub group_id: Option<ClusterId>,
@@ -37,26 +38,27 @@ impl<N: Node> GroupRecord<N> {
 #[serde(bound = "")]
 #[non_exhaustive]
 pub enum GroupStage<N: Node> {
-    /// It is the first member of the group. If its log is empty, the node ended before the group was created, and the record
-    /// counts for nothing.
+    /// It is the first member of the group. If its log is empty, the node ended before the group was created,
+    /// and the record counts for nothing.
     Led,
     /// It is a member. If its log is empty, it asks these members to admit it.
     Joined {
-        /// The addresses of members. There are none if this replica has created the group: then an empty log is a loss.
+        /// The addresses of members. There are none if this replica has created the group: then an empty log
+        /// is a loss.
         members: Vec<N>,
         /// Whether it becomes a voter as soon as it has caught up.
         promote: bool,
     },
-    /// It is no member any more. What is left of its log and its snapshots must be removed. If the record has the id of the
-    /// group, it stays: so the node knows that the group exists on other nodes.
+    /// It is no member any more. What is left of its log and its snapshots must be removed. If the record has
+    /// the id of the group, it stays: so the node knows that the group exists on other nodes.
     Removed,
     /// The group has ended, and its number is not used again.
     Destroyed {
         /// Other nodes which may still have a replica and do not know this yet.
         untold: Vec<N>,
     },
-    /// It has asked one group with this number to admit it, and has no answer yet. That group may count on it already, so it asks
-    /// no other. Release 0.2.0 cannot decode this stage.
+    /// It has asked one group with this number to admit it, and has no answer yet. That group may count on it
+    /// already, so it asks no other. Release 0.2.0 cannot decode this stage.
     Asking {
         /// The addresses of members.
         members: Vec<N>,
@@ -110,21 +112,24 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// The snapshots of a group.
     fn snapshots(&self, group: u64) -> Arc<dyn SnapshotStore<C>>;
 
-    /// Removes the log, the vote and the snapshots of a group that does not run. This is durable when it returns.
+    /// Removes the log, the vote and the snapshots of a group that does not run. This is durable when it
+    /// returns.
     ///
     /// # Errors
     /// If it could not be made durable.
     async fn clear(&self, group: u64) -> Result<(), StorageError>;
 
-    /// The groups whose entries keep old parts of the store from being used again, each with about how many bytes its log has. If
-    /// such a group is idle, the node lets it take a snapshot and purge its log. This must not block. Default: none.
+    /// The groups whose entries keep old parts of the store from being used again, each with about how many
+    /// bytes its log has. If such a group is idle, the node lets it take a snapshot and purge its log. This
+    /// must not block. Default: none.
     fn old_logs(&self) -> BTreeMap<u64, u64> {
         BTreeMap::new()
     }
 
-    /// A number for the write that the logs of all groups wait for now, if there is one. Each write has another number. If it stays
-    /// the same for longer than the stall timeout, the node hands over the groups that it leads. This must not block. Default
-    /// `None`: each leader notices a stuck disk only at its own next write.
+    /// A number for the write that the logs of all groups wait for now, if there is one. Each write has
+    /// another number. If it stays the same for longer than the stall timeout, the node hands over the groups
+    /// that it leads. This must not block. Default `None`: each leader notices a stuck disk only at its own
+    /// next write.
     fn unfinished_write(&self) -> Option<u64> {
         None
     }
@@ -139,8 +144,9 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// What [`RaftLogStorage::is_set_back`] returns for the logs of this store. The records may then be old too, so the node
-    /// creates and removes no replica, and answers no question about groups. This must be cheap. Default `false`.
+    /// What [`RaftLogStorage::is_set_back`] returns for the logs of this store. The records may then be old
+    /// too, so the node creates and removes no replica, and answers no question about groups. This must be
+    /// cheap. Default `false`.
     fn is_set_back(&self) -> bool {
         false
     }
@@ -192,13 +198,15 @@ pub enum GroupQuestion<N: Node> {
     Destroy,
     /// To note that the group has ended.
     Destroyed,
-    /// Whether the process runs, and which of these groups it does not lead. This question is not about one group.
+    /// Whether the process runs, and which of these groups it does not lead. This question is not about one
+    /// group.
     Alive {
         /// Groups of which the asking node believes that the asked one leads them.
         led: Vec<u64>,
     },
-    /// Whether the replica that asks is still a member. With the store id 0 and no id of a group: whether the asked node has a
-    /// group with this number. If it has, it answers [`GroupReply::Done`], [`GroupReply::Failed`] or [`GroupReply::NoMember`].
+    /// Whether the replica that asks is still a member. With the store id 0 and no id of a group: whether the
+    /// asked node has a group with this number. If it has, it answers [`GroupReply::Done`],
+    /// [`GroupReply::Failed`] or [`GroupReply::NoMember`].
     StillMember,
 }
 
@@ -227,8 +235,8 @@ pub enum GroupReply<N: Node> {
         /// The reason and what to do, as a text for an operator.
         reason: String,
     },
-    /// A group with this number has ended, but perhaps not the one that was asked about. Release 0.2.0 answers this in place of
-    /// [`Ended`](Self::Ended). No data is removed because of it.
+    /// A group with this number has ended, but perhaps not the one that was asked about. Release 0.2.0
+    /// answers this in place of [`Ended`](Self::Ended). No data is removed because of it.
     Destroyed,
     /// The answer to [`GroupQuestion::Alive`].
     Alive {
@@ -258,7 +266,8 @@ pub enum GroupReply<N: Node> {
 }
 
 impl<N: Node> GroupReply<N> {
-    /// The same answer in a form that release 0.2.0 can decode. A network sends this to nodes of that release.
+    /// The same answer in a form that release 0.2.0 can decode. A network sends this to nodes of that
+    /// release.
     #[must_use]
     pub fn for_release_0_2(self) -> Self {
         match self {
@@ -270,8 +279,8 @@ impl<N: Node> GroupReply<N> {
     }
 }
 
-/// Sends [`GroupRequest`]s. A request names its cluster only by name, so the network must see to it that no node of another
-/// cluster carries it out or answers it.
+/// Sends [`GroupRequest`]s. A request names its cluster only by name, so the network must see to it that no
+/// node of another cluster carries it out or answers it.
 #[async_trait]
 pub trait GroupNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Asks the node at the address `node`.
@@ -284,8 +293,8 @@ pub trait GroupNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Result<GroupReply<C::Node>, NetworkError>;
 
-    /// Like [`ask_about_group`](Self::ask_about_group), if the id of the node is known. No other node that has got this address
-    /// may answer. The default does not check this.
+    /// Like [`ask_about_group`](Self::ask_about_group), if the id of the node is known. No other node that
+    /// has got this address may answer. The default does not check this.
     ///
     /// # Errors
     /// If there was no answer from the node `target`. It is safe to ask again.

@@ -19,14 +19,16 @@ pub struct Identity<NID> {
     pub cluster_id: Option<ClusterId>,
 }
 
-/// Stores the identity of a directory, and which stores it has recorded for other nodes while the cluster forms.
+/// Stores the identity of a directory, and which stores it has recorded for other nodes while the cluster
+/// forms.
 #[async_trait]
 pub trait IdentityStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Returns the identity.
     fn identity(&self) -> Identity<C::NodeId>;
 
-    /// Records that the node `peer.node_id` runs on the store `peer.store_id`. If a store was recorded for this node
-    /// before, that record stays for ever. Returns the recorded store. The record is durable when this returns.
+    /// Records that the node `peer.node_id` runs on the store `peer.store_id`. If a store was recorded for
+    /// this node before, that record stays for ever. Returns the recorded store. The record is durable when
+    /// this returns.
     ///
     /// # Errors
     /// If the record could not be made durable.
@@ -56,7 +58,8 @@ pub struct FormRequest<NID> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(serialize = "NID: Serialize", deserialize = "NID: Deserialize<'de> + Ord"))]
 pub enum FormReply<NID: Ord> {
-    /// The store of the node that asked is durably recorded, and no other store was ever recorded for that node.
+    /// The store of the node that asked is durably recorded, and no other store was ever recorded for that
+    /// node.
     Recorded {
         /// The node that answers.
         from: Replica<NID>,

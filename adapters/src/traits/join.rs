@@ -16,8 +16,8 @@ pub struct JoinRequest<NID: NodeId, N: Node> {
     pub node: N,
     /// The name of the cluster that it wants to join.
     pub cluster_name: String,
-    /// The cluster id that its directory has recorded, if the node was admitted before but has not received the log
-    /// yet.
+    /// The cluster id that its directory has recorded, if the node was admitted before but has not received
+    /// the log yet.
     pub cluster_id: Option<ClusterId>,
     /// Whether the node becomes a voter as soon as it has caught up.
     pub promote: bool,
@@ -27,8 +27,8 @@ pub struct JoinRequest<NID: NodeId, N: Node> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum JoinReply<N: Node> {
-    /// The node is a member: the entry that adds it is committed. The node must record the cluster id durably before it
-    /// takes part.
+    /// The node is a member: the entry that adds it is committed. The node must record the cluster id durably
+    /// before it takes part.
     Admitted {
         /// The id of the cluster.
         cluster_id: ClusterId,

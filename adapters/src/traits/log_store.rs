@@ -11,8 +11,8 @@ use crate::{EntryRange, LogIdOf, RaftTypeConfig, ReadError, SavedVoteOf, Storage
 
 /// The completion of one submission. Call [`done`](IoFlushed::done) when the write is durable, or has failed.
 ///
-/// If it is dropped without a call of [`done`](Self::done), it reports an error, so that the core does not wait for
-/// ever.
+/// If it is dropped without a call of [`done`](Self::done), it reports an error, so that the core does not
+/// wait for ever.
 pub struct IoFlushed {
     callback: Option<Callback>,
 }
@@ -87,14 +87,16 @@ pub struct LogState<C: RaftTypeConfig> {
     pub purged: Option<LogIdOf<C>>,
     /// The last entry, or `purged` if there is none after it.
     pub last_log_id: Option<LogIdOf<C>>,
-    /// For each leader id that occurs in the log after `purged`, the log id of its first entry there; ascending.
+    /// For each leader id that occurs in the log after `purged`, the log id of its first entry there;
+    /// ascending.
     pub leader_starts: Vec<LogIdOf<C>>,
     /// The last two memberships stated in the log, older first; fewer if the log has fewer.
     pub memberships: Vec<StoredMembershipOf<C>>,
     /// The last committed hint saved. May be behind, and is used only if the log holds exactly this entry.
     pub committed: Option<LogIdOf<C>>,
-    /// The approximate total [weight](EntryRange::weight) of the log's entries, in bytes; 0 if the store would have to
-    /// read them. It determines when a snapshot is built, and how much a follower may keep from being purged.
+    /// The approximate total [weight](EntryRange::weight) of the log's entries, in bytes; 0 if the store
+    /// would have to read them. It determines when a snapshot is built, and how much a follower may keep from
+    /// being purged.
     pub log_bytes: u64,
 }
 
@@ -115,12 +117,12 @@ impl<C: RaftTypeConfig> Default for LogState<C> {
 /// Reads entries of the log, from any task, also while writes are under way.
 #[async_trait]
 pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// Reads the first entries of `indexes`, up to a total [weight](EntryRange::weight) of `max_bytes`, but at least
-    /// one. The read sees every submission that was made before the call.
+    /// Reads the first entries of `indexes`, up to a total [weight](EntryRange::weight) of `max_bytes`, but
+    /// at least one. The read sees every submission that was made before the call.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if the first index was purged. [`ReadError::Storage`] if an entry within `indexes` is
-    /// missing or fails its checksum; a damaged entry is never returned and never skipped.
+    /// [`ReadError::Compacted`] if the first index was purged. [`ReadError::Storage`] if an entry within
+    /// `indexes` is missing or fails its checksum; a damaged entry is never returned and never skipped.
     ///
     /// # Cancellation
     /// Dropping the future only stops the read.
@@ -129,11 +131,13 @@ pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
 
 /// The durable log of one group: entries, vote and hints, written by one [`RaftCore`] only.
 ///
-/// Writes are *submissions*: they return at once, and the store carries them out in order. A completion reports that
-/// its submission and all earlier ones are durable. After a crash, the store has a prefix of its submissions, which
-/// includes all completed ones. After a submission has failed, all later ones fail until the store is opened again.
+/// Writes are *submissions*: they return at once, and the store carries them out in order. A completion
+/// reports that its submission and all earlier ones are durable. After a crash, the store has a prefix of its
+/// submissions, which includes all completed ones. After a submission has failed, all later ones fail until
+/// the store is opened again.
 ///
-/// A store may delay completions, to make several submissions durable together. It must never report one early.
+/// A store may delay completions, to make several submissions durable together. It must never report one
+/// early.
 ///
 /// [`RaftCore`]: https://docs.rs/openraft-core
 #[async_trait]
@@ -156,49 +160,50 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Drops the entries from index `since` on.
     fn truncate(&self, since: u64, flushed: IoFlushed);
 
-    /// Drops the entries up to and including `upto`. `upto` may lie beyond the last entry, as after an installed
-    /// snapshot; then the log is empty and begins after it.
+    /// Drops the entries up to and including `upto`. `upto` may lie beyond the last entry, as after an
+    /// installed snapshot; then the log is empty and begins after it.
     fn purge(&self, upto: LogIdOf<C>, flushed: IoFlushed);
 
-    /// Saves the committed log id. This is only a hint: the store writes it with a later submission, and reports no
-    /// completion.
+    /// Saves the committed log id. This is only a hint: the store writes it with a later submission, and
+    /// reports no completion.
     fn save_committed(&self, committed: LogIdOf<C>);
 
-    /// The last membership that the log has stated, also if its entry was purged. A node whose snapshot is lost asks these
-    /// nodes for theirs. With the default, it can ask only the members that are named in the log or in the snapshot's
-    /// description.
+    /// The last membership that the log has stated, also if its entry was purged. A node whose snapshot is
+    /// lost asks these nodes for theirs. With the default, it can ask only the members that are named in the
+    /// log or in the snapshot's description.
     fn last_membership(&self) -> Option<StoredMembershipOf<C>> {
         None
     }
 
-    /// Whether the store to which this log belongs has lost writes that it had acknowledged, in any of its groups. A store
-    /// that holds several groups returns `true` for all of them, also after a restart, from the moment when one of them saves
-    /// a vote that [is set back](crate::engine::SavedVote::is_set_back). The core asks before it handles messages, so this
-    /// must be cheap.
+    /// Whether the store to which this log belongs has lost writes that it had acknowledged, in any of its
+    /// groups. A store that holds several groups returns `true` for all of them, also after a restart, from
+    /// the moment when one of them saves a vote that [is set back](crate::engine::SavedVote::is_set_back).
+    /// The core asks before it handles messages, so this must be cheap.
     ///
     /// With the default, each group learns of the loss from its own leader.
     fn is_set_back(&self) -> bool {
         false
     }
 
-    /// Whether appends are synced to a disk. A leader then sends every batch to all followers at once, unless its start says
-    /// otherwise: beside the syncs, it gains little by leaving out those that its quorum does not need. Default `false`.
+    /// Whether appends are synced to a disk. A leader then sends every batch to all followers at once, unless
+    /// its start says otherwise: beside the syncs, it gains little by leaving out those that its quorum does
+    /// not need. Default `false`.
     fn is_on_disk(&self) -> bool {
         false
     }
 
-    /// The entries of the log that are known to be damaged: a read failed because what is stored is not what was written.
-    /// In ascending order, without overlaps. The core gets them from other nodes, and passes them to
-    /// [`repair`](Self::repair).
+    /// The entries of the log that are known to be damaged: a read failed because what is stored is not what
+    /// was written. In ascending order, without overlaps. The core gets them from other nodes, and passes
+    /// them to [`repair`](Self::repair).
     ///
-    /// With the default, no entry is ever known to be damaged, and a node stops if it cannot read an entry that it must
-    /// apply.
+    /// With the default, no entry is ever known to be damaged, and a node stops if it cannot read an entry
+    /// that it must apply.
     fn damaged(&self) -> Vec<Range<u64>> {
         Vec::new()
     }
 
-    /// Replaces damaged copies of entries by intact ones. The log itself does not change. This is called only if
-    /// [`damaged`](Self::damaged) has returned something.
+    /// Replaces damaged copies of entries by intact ones. The log itself does not change. This is called only
+    /// if [`damaged`](Self::damaged) has returned something.
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
         let reason = "this store cannot replace damaged entries";
         flushed.done(Err(StorageError::message(format!("repairing {entries:?}"), reason)));

@@ -1,4 +1,5 @@
-//! What a part must implement: a log store, a state machine, a network, and the stores of identity and groups.
+//! What a part must implement: a log store, a state machine, a network, and the stores of identity and
+//! groups.
 
 mod durable;
 mod groups;

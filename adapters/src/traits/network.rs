@@ -55,15 +55,15 @@ pub struct ReadLogRequest<NID> {
     pub indexes: Range<u64>,
     /// How much the returned entries may weigh together, in bytes, unless it is a single one.
     pub max_bytes: u64,
-    /// Whether the node cannot apply the entries before it has them. If they are purged on the leader, it sends its
-    /// snapshot.
+    /// Whether the node cannot apply the entries before it has them. If they are purged on the leader, it
+    /// sends its snapshot.
     pub must_apply: bool,
 }
 
 /// The answer to a [`ReadLogRequest`].
 pub enum LogPart<C: RaftTypeConfig> {
-    /// Entries from the first index on. There is at least one. The log of the node that asks may have others at these
-    /// indexes, so it compares the log ids.
+    /// Entries from the first index on. There is at least one. The log of the node that asks may have others
+    /// at these indexes, so it compares the log ids.
     Entries(EntryRange<C>),
     /// The first entry was purged, because a snapshot covers it.
     Purged,
@@ -96,7 +96,8 @@ impl<C: RaftTypeConfig> fmt::Debug for LogPart<C> {
 pub struct ReadSnapshotRequest<NID> {
     /// The node that asks.
     pub from: Replica<NID>,
-    /// The snapshot must cover all entries before this index. If it does not, the other node builds a newer one.
+    /// The snapshot must cover all entries before this index. If it does not, the other node builds a newer
+    /// one.
     pub covers: u64,
     /// The first byte of the part.
     pub offset: u64,
@@ -126,8 +127,8 @@ impl<C: RaftTypeConfig> fmt::Debug for SnapshotPart<C> {
     }
 }
 
-/// The slowest line on which a cluster must work, in bytes per second. A message that makes less progress than this
-/// counts as lost.
+/// The slowest line on which a cluster must work, in bytes per second. A message that makes less progress
+/// than this counts as lost.
 pub const LOWEST_RATE: u64 = 64 * 1024;
 
 /// How long `bytes` take on the slowest line.
@@ -137,31 +138,31 @@ pub fn transfer_time(bytes: u64) -> Duration {
 
 /// Makes the connections to the peers of a node. The core keeps it until it ends.
 pub trait RaftNetworkFactory<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// Returns the network to the peer `target`; `node` has its address. This must return at once: the connection is
-    /// made when it is first needed, and made again when it breaks.
+    /// Returns the network to the peer `target`; `node` has its address. This must return at once: the
+    /// connection is made when it is first needed, and made again when it breaks.
     fn network(&self, target: C::NodeId, node: &C::Node) -> Arc<dyn RaftNetwork<C>>;
 
-    /// The same network for another group. A node can have replicas of several groups; each message says to which group it
-    /// belongs. `None`, the default, means that this network carries only one group.
+    /// The same network for another group. A node can have replicas of several groups; each message says to
+    /// which group it belongs. `None`, the default, means that this network carries only one group.
     fn for_group(&self, _group: u64) -> Option<Arc<dyn RaftNetworkFactory<C>>> {
         None
     }
 
-    /// Tells the network the version of the cluster: at the start and after each change, before any message that uses
-    /// the new version. An adapter that knows the versions of its peers should not send to one that does not know this
-    /// version. The default does nothing.
+    /// Tells the network the version of the cluster: at the start and after each change, before any message
+    /// that uses the new version. An adapter that knows the versions of its peers should not send to one that
+    /// does not know this version. The default does nothing.
     fn use_version(&self, _version: ClusterVersion) {}
 }
 
-/// The network to one peer. Calls may run at the same time, and small ones must not wait until a large message was
-/// sent.
+/// The network to one peer. Calls may run at the same time, and small ones must not wait until a large
+/// message was sent.
 ///
-/// `within` is the time limit for a call. When it is over, the adapter returns [`NetworkError::Timeout`]. If a future
-/// is dropped, its message may still arrive.
+/// `within` is the time limit for a call. When it is over, the adapter returns [`NetworkError::Timeout`]. If
+/// a future is dropped, its message may still arrive.
 #[async_trait]
 pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The newest version of the cluster that the peer is known to support, or `None` if it has not answered yet. The
-    /// cluster is never raised to a newer version. So with the default, `None`, it is never raised.
+    /// The newest version of the cluster that the peer is known to support, or `None` if it has not answered
+    /// yet. The cluster is never raised to a newer version. So with the default, `None`, it is never raised.
     fn known_version(&self) -> Option<ClusterVersion> {
         None
     }
@@ -196,8 +197,8 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         within: Duration,
     ) -> Result<TimeoutNowReply<C::NodeId>, NetworkError>;
 
-    /// Asks the leader up to which entry a follower must have applied before it serves a linearizable read. Must not
-    /// wait behind appends or snapshots.
+    /// Asks the leader up to which entry a follower must have applied before it serves a linearizable read.
+    /// Must not wait behind appends or snapshots.
     ///
     /// # Errors
     /// If there was no answer. It is safe to ask again.
@@ -233,8 +234,8 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         Err(NetworkError::Refused { target: "the peer".to_owned(), reason })
     }
 
-    /// Reads a part of the peer's snapshot. A node calls this when it starts, if it cannot restore its own state. `None`: the
-    /// peer has no such snapshot yet.
+    /// Reads a part of the peer's snapshot. A node calls this when it starts, if it cannot restore its own
+    /// state. `None`: the peer has no such snapshot yet.
     ///
     /// With the default, no peer is asked, and the node does not start.
     ///
@@ -251,9 +252,9 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     }
 
     /// Opens an ordered stream of appends, on which many messages may wait for their replies. The default
-    /// implementation sends one message at a time with [`append`](RaftNetwork::append). `within` is the time limit for
-    /// each message. It begins when the message is sent, or with the last reply if that is later. A network that knows
-    /// the speed of its lines adds the [time](transfer_time) that the data may take.
+    /// implementation sends one message at a time with [`append`](RaftNetwork::append). `within` is the time
+    /// limit for each message. It begins when the message is sent, or with the last reply if that is later. A
+    /// network that knows the speed of its lines adds the [time](transfer_time) that the data may take.
     fn append_stream(self: Arc<Self>, within: Duration) -> Box<dyn AppendStream<C>> {
         Box::new(OneByOne {
             network: Arc::new(move |request| {
@@ -265,10 +266,10 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         })
     }
 
-    /// Asks the peer to take a snapshot, and waits until it has a place for one. A leader calls this before it opens
-    /// the snapshot, and then sends it with the returned function. The place is free again when that function is
-    /// dropped or has ended. `within` is the same as for [`snapshot`](RaftNetwork::snapshot); the wait for a place may
-    /// take longer. The default does not ask the peer.
+    /// Asks the peer to take a snapshot, and waits until it has a place for one. A leader calls this before
+    /// it opens the snapshot, and then sends it with the returned function. The place is free again when that
+    /// function is dropped or has ended. `within` is the same as for [`snapshot`](RaftNetwork::snapshot); the
+    /// wait for a place may take longer. The default does not ask the peer.
     ///
     /// # Errors
     /// If the peer cannot be reached, or refuses every snapshot.
@@ -278,9 +279,9 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         }))
     }
 
-    /// Sends a snapshot on a stream of its own, in chunks with checksums. Waits until the peer has installed or refused
-    /// it. `within` is the time limit for each chunk, and for the answer after the last one. A network that knows the
-    /// speed of its lines adds the [time](transfer_time) that the data may take.
+    /// Sends a snapshot on a stream of its own, in chunks with checksums. Waits until the peer has installed
+    /// or refused it. `within` is the time limit for each chunk, and for the answer after the last one. A
+    /// network that knows the speed of its lines adds the [time](transfer_time) that the data may take.
     ///
     /// # Errors
     /// If the stream breaks, `source` fails, or there is no answer.
@@ -292,7 +293,8 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
     ) -> Result<SnapshotReplyOf<C>, NetworkError>;
 }
 
-/// Sends a snapshot to a peer that has a place for it: see [`RaftNetwork::offer_snapshot`] and [`RaftNetwork::snapshot`].
+/// Sends a snapshot to a peer that has a place for it: see [`RaftNetwork::offer_snapshot`] and
+/// [`RaftNetwork::snapshot`].
 pub type SendSnapshot<C> = Box<
     dyn FnOnce(
             SnapshotHeaderOf<C>,
@@ -310,9 +312,10 @@ pub trait AppendStream<C: RaftTypeConfig>: Send + 'static {
     /// If the stream is broken. It cannot be repaired: open another one.
     fn send(&mut self, request: AppendEntriesRequest<C>) -> Result<(), NetworkError>;
 
-    /// Returns the reply to the oldest message that has none yet. If the reply is not there, the task of `context` is
-    /// woken when it arrives or when the stream breaks. Never ready while no message waits for a reply. This is a poll
-    /// function because it is called with every message, and a future for each call would cost time.
+    /// Returns the reply to the oldest message that has none yet. If the reply is not there, the task of
+    /// `context` is woken when it arrives or when the stream breaks. Never ready while no message waits for a
+    /// reply. This is a poll function because it is called with every message, and a future for each call
+    /// would cost time.
     ///
     /// # Errors
     /// If the stream is broken. Messages without a reply may have arrived.
@@ -363,13 +366,14 @@ impl<C: RaftTypeConfig> AppendStream<C> for OneByOne<C> {
     }
 }
 
-/// Answers the messages of other nodes. The server side of a network adapter calls it. The `Raft` handle implements it.
+/// Answers the messages of other nodes. The server side of a network adapter calls it. The `Raft` handle
+/// implements it.
 ///
-/// An implementation takes the message during the call, before the future is polled. So the messages of a stream are
-/// handled in the order in which they came, while earlier ones still wait for their answers.
+/// An implementation takes the message during the call, before the future is polled. So the messages of a
+/// stream are handled in the order in which they came, while earlier ones still wait for their answers.
 pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The version of the cluster, according to this node's log. An adapter should refuse a peer that does not know
-    /// this version.
+    /// The version of the cluster, according to this node's log. An adapter should refuse a peer that does
+    /// not know this version.
     fn cluster_version(&self) -> ClusterVersion {
         ClusterVersion::FIRST
     }
@@ -404,7 +408,8 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         request: ReadIndexRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<ReadIndexReply<C::NodeId>, ServerError>>;
 
-    /// Returns entries of this node's log, for a node whose own copies of them are damaged. The default refuses.
+    /// Returns entries of this node's log, for a node whose own copies of them are damaged. The default
+    /// refuses.
     fn read_log(
         &self,
         request: ReadLogRequest<C::NodeId>,
@@ -413,7 +418,8 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         ready(Err(ServerError::Refused("this node sends no entries to others".to_owned()))).boxed()
     }
 
-    /// Returns a part of this node's snapshot, for a node that cannot restore its own state. The default refuses.
+    /// Returns a part of this node's snapshot, for a node that cannot restore its own state. The default
+    /// refuses.
     fn read_snapshot(
         &self,
         request: ReadSnapshotRequest<C::NodeId>,
@@ -428,8 +434,8 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         header: SnapshotHeaderOf<C>,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, ServerError>>;
 
-    /// Completes when this node no longer takes a snapshot that is sent under `vote`: it has a later vote, or its core has
-    /// ended. The server then ends the transfer. The default never completes.
+    /// Completes when this node no longer takes a snapshot that is sent under `vote`: it has a later vote, or
+    /// its core has ended. The server then ends the transfer. The default never completes.
     fn outvoted(&self, vote: VoteOf<C>) -> BoxFuture<'static, ()> {
         let _ = vote;
         pending().boxed()

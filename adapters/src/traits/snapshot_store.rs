@@ -6,29 +6,31 @@ use crate::{RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, StorageError
 
 /// The snapshots of one node: the current one, and at most one that was received and is not installed yet.
 ///
-/// This trait is for state machines that store nothing on the disk except snapshots. They then work with any store. A
-/// state machine that has its own files does not need it.
+/// This trait is for state machines that store nothing on the disk except snapshots. They then work with any
+/// store. A state machine that has its own files does not need it.
 #[async_trait]
 pub trait SnapshotStore<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// Returns the current durable snapshot, if there is one. Its content must stay readable if a newer snapshot
-    /// replaces it.
+    /// Returns the current durable snapshot, if there is one. Its content must stay readable if a newer
+    /// snapshot replaces it.
     fn current(&self) -> Option<Snapshot<C>>;
 
-    /// Opens a sink for a snapshot of this node's own state. When its `finish` returns, the snapshot is durable and is
-    /// the current one. But if the current one covers more, that one stays.
+    /// Opens a sink for a snapshot of this node's own state. When its `finish` returns, the snapshot is
+    /// durable and is the current one. But if the current one covers more, that one stays.
     fn writer(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink>;
 
-    /// Opens a sink for a snapshot from another node. When its `finish` returns, the snapshot is durable and can be
-    /// read with [`received`](Self::received). It replaces one that was received before.
+    /// Opens a sink for a snapshot from another node. When its `finish` returns, the snapshot is durable and
+    /// can be read with [`received`](Self::received). It replaces one that was received before.
     fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink>;
 
-    /// Returns the received snapshot `meta`. The state machine restores it before it calls [`install`](Self::install).
+    /// Returns the received snapshot `meta`. The state machine restores it before it calls
+    /// [`install`](Self::install).
     fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>>;
 
-    /// Makes the received snapshot `meta` the current one. This is atomic, and durable when it returns. It also replaces a
-    /// current one with the same description, which may be damaged. If none was received since `meta` became the current one,
-    /// nothing changes. It also replaces a current one that covers more, if a read of that one has failed: a node that cannot
-    /// restore its own snapshot takes over that of another node, which may be older.
+    /// Makes the received snapshot `meta` the current one. This is atomic, and durable when it returns. It
+    /// also replaces a current one with the same description, which may be damaged. If none was received
+    /// since `meta` became the current one, nothing changes. It also replaces a current one that covers more,
+    /// if a read of that one has failed: a node that cannot restore its own snapshot takes over that of
+    /// another node, which may be older.
     ///
     /// # Errors
     /// If this snapshot was not received, or cannot be made the current one.

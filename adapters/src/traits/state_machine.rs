@@ -17,8 +17,8 @@ pub struct Snapshot<C: RaftTypeConfig> {
     pub source: Box<dyn SnapshotSource>,
 }
 
-/// The content of a durable snapshot, which is read in chunks. It must stay readable as long as this value exists, even
-/// if a newer snapshot replaces this one.
+/// The content of a durable snapshot, which is read in chunks. It must stay readable as long as this value
+/// exists, even if a newer snapshot replaces this one.
 #[async_trait]
 pub trait SnapshotSource: Send + Sync + 'static {
     /// The length of the content, in bytes.
@@ -38,14 +38,15 @@ pub trait SnapshotSource: Send + Sync + 'static {
 
 /// Receives the content of a snapshot, for example from another node.
 ///
-/// If the connection breaks, the network may keep the sink for some minutes, until the rest of the content comes.
+/// If the connection breaks, the network may keep the sink for some minutes, until the rest of the content
+/// comes.
 #[async_trait]
 pub trait SnapshotSink: Send + 'static {
     /// Writes `chunk` at `offset`. The chunks come in order and without gaps.
     ///
     /// # Errors
-    /// If the chunk cannot be written, for example because the disk is full. After an error, only `abort` may be
-    /// called.
+    /// If the chunk cannot be written, for example because the disk is full. After an error, only `abort` may
+    /// be called.
     async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError>;
 
     /// Called after the last chunk. When it returns, the content is durable, but it is not installed yet.
@@ -58,19 +59,20 @@ pub trait SnapshotSink: Send + 'static {
     async fn abort(self: Box<Self>);
 }
 
-/// A consistent view of the state, from which a snapshot is written. Meanwhile, the state machine continues to apply
-/// entries.
+/// A consistent view of the state, from which a snapshot is written. Meanwhile, the state machine continues
+/// to apply entries.
 #[async_trait]
 pub trait SnapshotBuilder<C: RaftTypeConfig>: Send + 'static {
-    /// Writes the snapshot. When this returns, the snapshot is durable and is the current one. But if a snapshot that
-    /// covers more was installed meanwhile, that one stays the current one.
+    /// Writes the snapshot. When this returns, the snapshot is durable and is the current one. But if a
+    /// snapshot that covers more was installed meanwhile, that one stays the current one.
     ///
     /// # Errors
     /// If the snapshot cannot be written. Then the previous one stays the current one.
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<C>, StorageError>;
 }
 
-/// The snapshots of a state machine, for the network. It is used at any time, also while the state machine applies entries.
+/// The snapshots of a state machine, for the network. It is used at any time, also while the state machine
+/// applies entries.
 #[async_trait]
 pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
     /// See [`RaftStateMachine::current_snapshot`].
@@ -99,53 +101,56 @@ impl<C: RaftTypeConfig> SnapshotAccess<C> for Arc<dyn SnapshotStore<C>> {
 
 /// The application's state machine: applies committed entries and makes snapshots.
 ///
-/// The core makes one call at a time, in the order of the log. It waits until each call has returned, also when the
-/// node shuts down.
+/// The core makes one call at a time, in the order of the log. It waits until each call has returned, also
+/// when the node shuts down.
 #[async_trait]
 pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// Returns the last entry whose effect is in the state. The core calls this when the node starts.
     ///
-    /// If the state is only in memory, or may be older than the state machine's own snapshot, restore that snapshot
-    /// first. Otherwise the node does not start.
+    /// If the state is only in memory, or may be older than the state machine's own snapshot, restore that
+    /// snapshot first. Otherwise the node does not start.
     ///
     /// # Errors
     /// If the state cannot be restored. The core then gets the snapshot of another member, passes it to
-    /// [`snapshot_sink`](Self::snapshot_sink) and [`install_snapshot`](Self::install_snapshot), and calls this again. If no
-    /// member can give one, the node does not start.
+    /// [`snapshot_sink`](Self::snapshot_sink) and [`install_snapshot`](Self::install_snapshot), and calls
+    /// this again. If no member can give one, the node does not start.
     async fn last_applied(&mut self) -> Result<Option<LogIdOf<C>>, StorageError>;
 
-    /// Applies the entries in order. Returns one reply for each [`Normal`](crate::EntryPayload::Normal) entry, in the
-    /// same order. Blank and membership entries get no reply, but they count as applied.
+    /// Applies the entries in order. Returns one reply for each [`Normal`](crate::EntryPayload::Normal)
+    /// entry, in the same order. Blank and membership entries get no reply, but they count as applied.
     ///
-    /// Must be deterministic: the same entries must lead to the same state and the same replies on every node. The new
-    /// state need not be durable when this returns: after a restart, the core applies all entries after
-    /// [`last_applied`](Self::last_applied) again.
+    /// Must be deterministic: the same entries must lead to the same state and the same replies on every
+    /// node. The new state need not be durable when this returns: after a restart, the core applies all
+    /// entries after [`last_applied`](Self::last_applied) again.
     ///
     /// # Errors
     /// Any error stops the node. If the application refuses a proposal, say so in the reply.
     async fn apply(&mut self, entries: EntryRange<C>) -> Result<Vec<C::R>, StorageError>;
 
-    /// Like [`apply`](Self::apply), for a state machine that needs only microseconds and never waits, such as one in
-    /// memory. The core then calls it directly, which saves the time to wake another task.
+    /// Like [`apply`](Self::apply), for a state machine that needs only microseconds and never waits, such as
+    /// one in memory. The core then calls it directly, which saves the time to wake another task.
     ///
-    /// `None`, the default, means that nothing was applied; the core then calls `apply`. The state machine may decide
-    /// this for each call. This may be called from any thread of the runtime, but never during another call.
+    /// `None`, the default, means that nothing was applied; the core then calls `apply`. The state machine
+    /// may decide this for each call. This may be called from any thread of the runtime, but never during
+    /// another call.
     fn apply_now(&mut self, entries: &EntryRange<C>) -> Option<Result<Vec<C::R>, StorageError>> {
         let _ = entries;
         None
     }
 
-    /// Whether the state machine executes a write once if a client repeats it in its session. `false`, the default: then the
-    /// node accepts no writes in sessions. The core calls this once, when the node starts.
+    /// Whether the state machine executes a write once if a client repeats it in its session. `false`, the
+    /// default: then the node accepts no writes in sessions. The core calls this once, when the node starts.
     ///
-    /// To keep sessions, pass each entry to [`ClientSessions::apply`](crate::ClientSessions::apply), and store the
-    /// [`ClientSessions`](crate::ClientSessions) in the snapshots. Do so on all nodes before the first client opens a session.
+    /// To keep sessions, pass each entry to [`ClientSessions::apply`](crate::ClientSessions::apply), and
+    /// store the [`ClientSessions`](crate::ClientSessions) in the snapshots. Do so on all nodes before the
+    /// first client opens a session.
     fn keeps_sessions(&self) -> bool {
         false
     }
 
-    /// Like [`apply`](Self::apply), for entries of which at least one has a [`session`](crate::Entry::session). Returns one
-    /// result for each [`Normal`](crate::EntryPayload::Normal) entry. The core calls this only for a state machine that
+    /// Like [`apply`](Self::apply), for entries of which at least one has a
+    /// [`session`](crate::Entry::session). Returns one result for each
+    /// [`Normal`](crate::EntryPayload::Normal) entry. The core calls this only for a state machine that
     /// [keeps sessions](Self::keeps_sessions).
     ///
     /// # Errors
@@ -161,21 +166,22 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         ))
     }
 
-    /// Returns a hash of the present state. The same state must give the same hash on every node, also after it was
-    /// restored from a snapshot. `None`, the default: there is no hash.
+    /// Returns a hash of the present state. The same state must give the same hash on every node, also after
+    /// it was restored from a snapshot. `None`, the default: there is no hash.
     ///
-    /// The core asks for it at the indexes that the setting `state_hash_every` selects. Followers compare their hash
-    /// with the leader's, which detects an `apply` that is not deterministic. No entries are applied during this call.
-    /// So update the hash with every change, or hash only a part that is quick to hash.
+    /// The core asks for it at the indexes that the setting `state_hash_every` selects. Followers compare
+    /// their hash with the leader's, which detects an `apply` that is not deterministic. No entries are
+    /// applied during this call. So update the hash with every change, or hash only a part that is quick to
+    /// hash.
     fn state_hash(&self) -> Option<u64> {
         None
     }
 
-    /// Takes a consistent view of the present state, and returns a builder that writes it. This must be quick, because
-    /// no entries are applied during this call. They are applied while the builder works.
+    /// Takes a consistent view of the present state, and returns a builder that writes it. This must be
+    /// quick, because no entries are applied during this call. They are applied while the builder works.
     ///
-    /// `membership` is the membership in force at the last applied entry. The description of the snapshot must contain
-    /// it, and the log id of that entry.
+    /// `membership` is the membership in force at the last applied entry. The description of the snapshot
+    /// must contain it, and the log id of that entry.
     ///
     /// # Errors
     /// If no view can be taken. The node continues without a new snapshot.
@@ -185,8 +191,9 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     ) -> Result<Box<dyn SnapshotBuilder<C>>, StorageError>;
 
     /// Returns the way to the snapshots that is open at any time. Without it, the default, the network uses
-    /// [`current_snapshot`](Self::current_snapshot) and [`snapshot_sink`](Self::snapshot_sink), which must wait until a
-    /// slow `apply` has returned. The core calls this once, when the node starts, and drops the value when it ends.
+    /// [`current_snapshot`](Self::current_snapshot) and [`snapshot_sink`](Self::snapshot_sink), which must
+    /// wait until a slow `apply` has returned. The core calls this once, when the node starts, and drops the
+    /// value when it ends.
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<C>>> {
         None
     }
@@ -197,8 +204,8 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// If there is a snapshot but it cannot be read.
     async fn current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError>;
 
-    /// Opens a sink for the snapshot `meta`, which another node is about to send. If it is called again with the same
-    /// description, the transfer starts from the beginning.
+    /// Opens a sink for the snapshot `meta`, which another node is about to send. If it is called again with
+    /// the same description, the transfer starts from the beginning.
     ///
     /// # Errors
     /// If no sink can be opened.
@@ -207,12 +214,13 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         meta: &SnapshotMetaOf<C>,
     ) -> Result<Box<dyn SnapshotSink>, StorageError>;
 
-    /// Replaces the whole state with the received snapshot `meta`. Its sink has finished before. When this returns, the
-    /// snapshot is durable and is the current one, and the state is its content. After a crash during this call, the
-    /// state machine must restore either the old state or the new one.
+    /// Replaces the whole state with the received snapshot `meta`. Its sink has finished before. When this
+    /// returns, the snapshot is durable and is the current one, and the state is its content. After a crash
+    /// during this call, the state machine must restore either the old state or the new one.
     ///
     /// # Errors
-    /// If the content is missing or cannot be restored. The state must then be the same as before the call, and the
-    /// node continues with it. If the state machine cannot guarantee this, it must panic, which stops the node.
+    /// If the content is missing or cannot be restored. The state must then be the same as before the call,
+    /// and the node continues with it. If the state machine cannot guarantee this, it must panic, which stops
+    /// the node.
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError>;
 }

@@ -1,8 +1,9 @@
-//! The floor for many groups on a disk: the bare algorithm of the `raft` crate, with a task for each replica and a raw file for each
-//! node.
+//! The floor for many groups on a disk: the bare algorithm of the `raft` crate, with a task for each replica
+//! and a raw file for each node.
 //!
-//! It does only what a durable write needs. There are no heartbeats, timers, notices of commits, limits, metrics, checksums or state
-//! machines, no tasks for followers, and entries cannot be read from the files. Nodes do not encode their messages.
+//! It does only what a durable write needs. There are no heartbeats, timers, notices of commits, limits,
+//! metrics, checksums or state machines, no tasks for followers, and entries cannot be read from the files.
+//! Nodes do not encode their messages.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::floor;
 
-/// How long the writer of a file pauses after a sync, so that more writes share the next one. The best of them counts.
+/// How long the writer of a file pauses after a sync, so that more writes share the next one. The best of
+/// them counts.
 const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_micros(150), Duration::from_micros(400)];
 
 type Mailbox = mpsc::UnboundedSender<Event>;
@@ -82,7 +84,8 @@ impl Replica {
         }
     }
 
-    /// Sends, appends and applies what is ready. The crate applies only entries that are durable on this node.
+    /// Sends, appends and applies what is ready. The crate applies only entries that are durable on this
+    /// node.
     fn work(&mut self) {
         let mut ready = self.raft.ready();
         ready.take_messages().into_iter().for_each(|message| self.send(message));

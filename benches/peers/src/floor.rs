@@ -1,7 +1,8 @@
-//! The floor: the bare algorithm of the `raft` crate in a synchronous loop, without tasks, channels or locks to wait for.
+//! The floor: the bare algorithm of the `raft` crate in a synchronous loop, without tasks, channels or locks
+//! to wait for.
 //!
-//! There are no client tasks. Each turn proposes one write for each client in a single message, and delivers messages
-//! between the three nodes until the writes are applied.
+//! There are no client tasks. Each turn proposes one write for each client in a single message, and delivers
+//! messages between the three nodes until the writes are applied.
 
 use std::time::{Duration, Instant};
 
@@ -160,8 +161,8 @@ pub(crate) fn measure(cell: &Cell) -> Measured {
     cell.measured(&run(load.measured))
 }
 
-/// The writes in a second that the algorithm takes in many groups, with one write in each batch. Each of two threads has half of the
-/// groups, and writes to one after the other. There is no disk and no heartbeat.
+/// The writes in a second that the algorithm takes in many groups, with one write in each batch. Each of two
+/// threads has half of the groups, and writes to one after the other. There is no disk and no heartbeat.
 pub(crate) fn measure_groups(groups: &Groups) -> f64 {
     const THREADS: u64 = 2;
     let measured = Duration::from_millis(groups.measured_ms);

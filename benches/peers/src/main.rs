@@ -53,7 +53,8 @@ enum Apart {
         /// For how many seconds each thing is measured.
         #[arg(long, default_value_t = 5.0)]
         seconds: f64,
-        /// Keep the logs on disk, below this directory. openraft is then left out, and the bare algorithm writes to raw files.
+        /// Keep the logs on disk, below this directory. openraft is then left out, and the bare algorithm
+        /// writes to raw files.
         #[arg(long)]
         disk: Option<PathBuf>,
     },
@@ -83,7 +84,8 @@ fn measure(cell: &str, how: fn(&Cell) -> Measured) -> Result<(), String> {
     Ok(())
 }
 
-/// For each number of groups, one line for this library, one for the peer if the logs are in memory, and one for the bare algorithm.
+/// For each number of groups, one line for this library, one for the peer if the logs are in memory, and one
+/// for the bare algorithm.
 fn compare_groups(numbers: &[u64], seconds: f64, disk: Option<&Path>) -> Result<(), String> {
     Cost::print_heading();
     for &groups in numbers {

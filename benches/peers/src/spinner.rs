@@ -1,7 +1,7 @@
 //! A busy loop of the lowest priority on every core.
 //!
-//! With one write under way, a processor core sleeps between the steps, and waking it takes longer than the work. These
-//! loops keep the cores awake without taking time from the program.
+//! With one write under way, a processor core sleeps between the steps, and waking it takes longer than the
+//! work. These loops keep the cores awake without taking time from the program.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

@@ -79,7 +79,8 @@ pub async fn over_tcp(to: SocketAddr, load: Load, answered: Arc<AtomicU64>) -> R
 
 type Messages = mpsc::Receiver<Result<Frame<Bytes>, Infallible>>;
 
-/// Serves HTTP/2 on each connection: the answer to a request has a small message for each one of `payload` bytes in it.
+/// Serves HTTP/2 on each connection: the answer to a request has a small message for each one of `payload`
+/// bytes in it.
 pub async fn serve_http2(listener: TcpListener, payload: usize) {
     while let Ok((stream, _)) = listener.accept().await {
         let _ = stream.set_nodelay(true);

@@ -1,4 +1,5 @@
-//! The process of the neighbours: two nodes whose cores accept every append at once, and the servers of [`bare`].
+//! The process of the neighbours: two nodes whose cores accept every append at once, and the servers of
+//! [`bare`].
 
 use std::io::{Read, Write};
 use std::path::Path;

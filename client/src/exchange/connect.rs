@@ -43,7 +43,8 @@ pub trait Connect: Send + Sync + 'static {
     /// Why there is no connection, as a sentence for an operator.
     async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String>;
 
-    /// Says that a connection to `address` may be needed soon, so that its name can be looked up meanwhile. It does not wait.
+    /// Says that a connection to `address` may be needed soon, so that its name can be looked up meanwhile.
+    /// It does not wait.
     fn prepare(&self, _address: &str) {}
 }
 

@@ -1,9 +1,9 @@
 //! Ends a connection whose other end has stopped, and keeps one that is only slow.
 //!
-//! A ping of HTTP/2 waits behind the data that was written before it. So on a slow line its answer may come late although
-//! the node runs. The limits of TCP do not help either: the kernel of a stopped process still acknowledges what it gets. So
-//! pings only make the node say something, and two things count as signs of life: bytes arrive, or a write that was blocked
-//! goes on.
+//! A ping of HTTP/2 waits behind the data that was written before it. So on a slow line its answer may come
+//! late although the node runs. The limits of TCP do not help either: the kernel of a stopped process still
+//! acknowledges what it gets. So pings only make the node say something, and two things count as signs of
+//! life: bytes arrive, or a write that was blocked goes on.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -18,7 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A node that has sent nothing for this time gets a ping.
 pub(super) const PING_AFTER: Duration = Duration::from_secs(1);
-/// The silence is counted in ticks. If this process is held up itself, that is one tick, however long it takes.
+/// The silence is counted in ticks. If this process is held up itself, that is one tick, however long it
+/// takes.
 const TICK: Duration = Duration::from_millis(500);
 const SILENT_TICKS: u32 = 8;
 

@@ -12,8 +12,8 @@ use openraft_adapters::{Clock, Env, Spawn, TaskHandle};
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-/// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may be created outside
-/// a runtime, and used in several.
+/// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may
+/// be created outside a runtime, and used in several.
 pub fn env_of_caller() -> Env {
     let tokio = Arc::new(CallersRuntime { origin: tokio::time::Instant::now() });
     Env { clock: tokio.clone(), spawner: tokio }

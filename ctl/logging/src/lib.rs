@@ -1,8 +1,9 @@
-//! Logging for the programs of this workspace. It goes to standard error, at the levels that `RUST_LOG` sets, with
-//! colours on a terminal unless `NO_COLOR` is set.
+//! Logging for the programs of this workspace. It goes to standard error, at the levels that `RUST_LOG` sets,
+//! with colours on a terminal unless `NO_COLOR` is set.
 //!
-//! `RUST_LOG` takes levels and targets, such as `warn,openraft_core=debug`, but no spans or fields. These need the
-//! `env-filter` of `tracing-subscriber`, whose regular expressions would make a first build a tenth longer.
+//! `RUST_LOG` takes levels and targets, such as `warn,openraft_core=debug`, but no spans or fields. These
+//! need the `env-filter` of `tracing-subscriber`, whose regular expressions would make a first build a tenth
+//! longer.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal;
@@ -13,7 +14,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 const VARIABLE: &str = "RUST_LOG";
 
-/// Starts logging to standard error, with the filter in `RUST_LOG`. If that is not set or not valid, with `otherwise`.
+/// Starts logging to standard error, with the filter in `RUST_LOG`. If that is not set or not valid, with
+/// `otherwise`.
 ///
 /// # Panics
 /// If the process logs already, or `otherwise` is not understood.

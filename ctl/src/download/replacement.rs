@@ -1,4 +1,5 @@
-//! Replaces a file atomically: the new content goes to a private file beside it, which is renamed when it is complete.
+//! Replaces a file atomically: the new content goes to a private file beside it, which is renamed when it is
+//! complete.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 /// The mode of a file that holds the data of every client.
 const PRIVATE: u32 = 0o600;
 
-/// The new content of a file, in `FILE.partial`. It is removed if it is dropped before [`finish`](Self::finish).
+/// The new content of a file, in `FILE.partial`. It is removed if it is dropped before
+/// [`finish`](Self::finish).
 pub(super) struct Replacement {
     place: PathBuf,
     partial: PathBuf,
@@ -43,7 +45,8 @@ impl Replacement {
         self.new.try_clone().map(tokio::fs::File::from_std)
     }
 
-    /// Puts the new file in its place, durably. It has the owner of the file that it replaces, and no wider mode.
+    /// Puts the new file in its place, durably. It has the owner of the file that it replaces, and no wider
+    /// mode.
     pub(super) fn finish(mut self) -> io::Result<()> {
         if let Ok(old) = fs::metadata(&self.place) {
             // Only root can give a file away, and some file systems have neither modes nor owners.

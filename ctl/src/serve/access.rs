@@ -26,8 +26,8 @@ enum Mode {
 /// The options that say who may use a node.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessOptions {
-    /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed. FILE has the
-    /// certificate of this node, in PEM. docs/tls.md shows how to make the three files.
+    /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed.
+    /// FILE has the certificate of this node, in PEM. docs/tls.md shows how to make the three files.
     ///
     /// Changed files are used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
@@ -38,26 +38,26 @@ pub struct AccessOptions {
     /// The certificate of the CA that signs those of all nodes and clients.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
-    /// What the node does with plain text. To change a running cluster to TLS, restart its nodes one by one with `accept`,
-    /// then with `prefer`, then with `require`.
+    /// What the node does with plain text. To change a running cluster to TLS, restart its nodes one by one
+    /// with `accept`, then with `prefer`, then with `require`.
     #[arg(long, value_enum, default_value_t, requires = "tls_cert")]
     tls_mode: Mode,
-    /// Check the names in the nodes' certificates. That of node 3 must have the DNS name node-3.NAME, where NAME is the --name
-    /// of the cluster.
+    /// Check the names in the nodes' certificates. That of node 3 must have the DNS name node-3.NAME, where
+    /// NAME is the --name of the cluster.
     #[arg(long, requires = "tls_cert")]
     tls_node_names: bool,
-    /// Give each certificate only the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or monitor.NAME. This
-    /// includes --tls-node-names. docs/access.md says what each role may do.
+    /// Give each certificate only the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or
+    /// monitor.NAME. This includes --tls-node-names. docs/access.md says what each role may do.
     #[arg(long, requires = "tls_cert")]
     tls_roles: bool,
-    /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all nodes the same file.
-    /// docs/tokens.md explains it.
+    /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all
+    /// nodes the same file. docs/tokens.md explains it.
     ///
     /// A changed file is used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Also listen here, for clients, operators and monitors, but not for other nodes. A firewall can then keep all but the nodes
-    /// from the first address.
+    /// Also listen here, for clients, operators and monitors, but not for other nodes. A firewall can then
+    /// keep all but the nodes from the first address.
     #[arg(long, value_name = "HOST:PORT")]
     listen_clients: Option<String>,
     /// Also listen here, only for metrics, status and probes.
@@ -85,8 +85,8 @@ impl AccessOptions {
         Ok(NodeAccess { own: Access { tls, token: token(&self.token_file)? }, options: self.clone() })
     }
 
-    /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does not take them
-    /// from there: a variable that was set for a client must not decide whom a node accepts.
+    /// Warns if `environment` has a token or a certificate for clients, and the node has none. The node does
+    /// not take them from there: a variable that was set for a client must not decide whom a node accepts.
     pub fn warn_of_variables(&self, environment: &Environment) {
         for warning in self.ignored(environment, |variable| std::env::var_os(variable).is_some()) {
             tracing::warn!("{warning}");
@@ -139,7 +139,8 @@ impl NodeAccess {
         self.own.clone()
     }
 
-    /// From now on, SIGHUP reads the certificates and the tokens again, if there are any: see [`Stop::reload_on_hangup`].
+    /// From now on, SIGHUP reads the certificates and the tokens again, if there are any: see
+    /// [`Stop::reload_on_hangup`].
     pub fn reload_on_hangup(&self, stop: &mut Stop) {
         let Access { tls, token } = self.own.clone();
         if tls.is_some() || token.is_some() {

@@ -35,13 +35,15 @@ impl Stop {
         })
     }
 
-    /// Also stops when standard input ends. So a process that another one has started with a pipe does not outlive it.
+    /// Also stops when standard input ends. So a process that another one has started with a pipe does not
+    /// outlive it.
     #[must_use]
     pub fn with_stdin(self) -> Self {
         Self { stdin: Some(stdin_end()), ..self }
     }
 
-    /// From now on, SIGHUP calls `reload`, as is usual for services. A process with a terminal still stops on it.
+    /// From now on, SIGHUP calls `reload`, as is usual for services. A process with a terminal still stops on
+    /// it.
     pub fn reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         if has_no_terminal(&stat) {
@@ -79,8 +81,8 @@ impl Stop {
     }
 }
 
-/// Whether SIGHUP ends the process with this `/proc/PID/status`. `nohup` sets it to be ignored, and a handler would
-/// undo that. If the status does not say, no handler is installed.
+/// Whether SIGHUP ends the process with this `/proc/PID/status`. `nohup` sets it to be ignored, and a handler
+/// would undo that. If the status does not say, no handler is installed.
 fn hangup_ends(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
@@ -90,7 +92,8 @@ fn hangup_ends(status: &str) -> bool {
 
 /// Whether the process with this `/proc/PID/stat` certainly has no terminal.
 fn has_no_terminal(stat: &str) -> bool {
-    // The name of the program is in parentheses and may contain anything. After it come the state, three ids and the terminal.
+    // The name of the program is in parentheses and may contain anything. After it come the state, three ids
+    // and the terminal.
     stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(4)) == Some("0")
 }
 

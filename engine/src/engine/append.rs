@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Handles a heartbeat. Answers [`Reply::Heartbeat`](crate::Reply::Heartbeat) when the leader's vote is durable
-    /// here.
+    /// Handles a heartbeat. Answers [`Reply::Heartbeat`](crate::Reply::Heartbeat) when the leader's vote is
+    /// durable here.
     pub fn handle_heartbeat(&mut self, now: Timestamp, token: u64, request: HeartbeatRequest<NID>) {
         self.enter("handle_heartbeat");
         let sender = Envelope { from: request.from, admitted: request.admitted, to: request.to };
@@ -28,8 +28,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         let asked = Promise::decode(request.promise);
         let promised = self.give_promise(now, asked.time());
-        // The leader names only committed entries that this node has acknowledged. While a snapshot is being installed,
-        // commit does not advance: a later heartbeat repeats the value.
+        // The leader names only committed entries that this node has acknowledged. While a snapshot is being
+        // installed, commit does not advance: a later heartbeat repeats the value.
         if self.state.installing.is_none() {
             self.advance_commit(request.committed.filter(|committed| self.state.log.holds(committed)));
         }
@@ -41,12 +41,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         );
     }
 
-    /// Handles an append. Accepts the entries after `header.prev_log_id`, truncates conflicting ones, and answers
-    /// [`Reply::Append`](crate::Reply::Append). A match is answered only when the entries and the vote are durable.
+    /// Handles an append. Accepts the entries after `header.prev_log_id`, truncates conflicting ones, and
+    /// answers [`Reply::Append`](crate::Reply::Append). A match is answered only when the entries and the
+    /// vote are durable.
     ///
-    /// The driver keeps the entries. [`Command::AppendInputEntries`] names those that are accepted. The whole message
-    /// is refused if its entries do not follow `prev_log_id` without a gap, have a greater leader id than the vote,
-    /// contain an invalid membership, or contradict an entry that is committed here.
+    /// The driver keeps the entries. [`Command::AppendInputEntries`] names those that are accepted. The whole
+    /// message is refused if its entries do not follow `prev_log_id` without a gap, have a greater leader id
+    /// than the vote, contain an invalid membership, or contradict an entry that is committed here.
     pub fn handle_append<E: RaftEntry<NID, N>>(
         &mut self,
         now: Timestamp,
@@ -90,7 +91,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
         self.settle_election_deadline(now);
         if let Some(matched) = matched {
-            // Commit only up to the entries that this message has matched. Later ones may differ from the leader's.
+            // Commit only up to the entries that this message has matched. Later ones may differ from the
+            // leader's.
             let upto = header.committed.map(|committed| committed.min(matched));
             self.advance_commit(upto.filter(|upto| self.state.log.holds(upto)));
         }
@@ -99,9 +101,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.respond_when_durable(io, token, WaitingKind::Append { position, matched, promised });
     }
 
-    /// Refuses an append whose leader has another entry at `index` than the one that is committed here. If the leader has
-    /// committed its entry too, the two logs are of different histories. Otherwise the leader may only be outdated: a
-    /// snapshot that this node has fetched may have been committed under a vote that this node has not seen (paper, figure 8).
+    /// Refuses an append whose leader has another entry at `index` than the one that is committed here. If
+    /// the leader has committed its entry too, the two logs are of different histories. Otherwise the leader
+    /// may only be outdated: a snapshot that this node has fetched may have been committed under a vote that
+    /// this node has not seen (paper, figure 8).
     fn refuse_contradiction(&mut self, now: Timestamp, token: u64, header: &AppendHeader<NID>, index: u64) {
         if index < header.committed.next_index() {
             self.disagree_at(now, index);
@@ -109,8 +112,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.refuse_append(token, header.position, AppendResult::Refused);
     }
 
-    /// The driver has no memory for the entries of an append. The message still counts as one from the leader. Answers
-    /// "busy".
+    /// The driver has no memory for the entries of an append. The message still counts as one from the
+    /// leader. Answers "busy".
     pub fn handle_append_refused_busy(&mut self, now: Timestamp, token: u64, header: AppendHeader<NID>) {
         self.enter("handle_append_refused_busy");
         let sender = Envelope::of_append(&header);
@@ -125,10 +128,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_append_reply(token, header.position, AppendResult::Busy, promised);
     }
 
-    /// Whether a leader's message is meant for this store, and comes from a store that this node's membership allows.
+    /// Whether a leader's message is meant for this store, and comes from a store that this node's membership
+    /// allows.
     ///
-    /// A node that is not in a cluster yet accepts the message too, and becomes a member through its entries: a leader
-    /// that names this store has admitted it. A wiped node has a new store, which no leader names.
+    /// A node that is not in a cluster yet accepts the message too, and becomes a member through its entries:
+    /// a leader that names this store has admitted it. A wiped node has a new store, which no leader names.
     pub(super) fn listens_to(&mut self, sender: &Envelope<NID>) -> bool {
         self.note_addressee(sender);
         sender.to == self.config.replica.store_id
@@ -136,7 +140,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && !self.state.set_back
     }
 
-    /// Follows the leader with this vote, unless the vote is invalid or outdated. Returns whether this node follows it.
+    /// Follows the leader with this vote, unless the vote is invalid or outdated. Returns whether this node
+    /// follows it.
     pub(super) fn accept_leader(&mut self, now: Timestamp, sender: &Envelope<NID>, vote: Vote<NID>) -> bool {
         if !vote.committed
             || vote.node_id != sender.from.node_id
@@ -175,13 +180,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Whether this log has the entry `log_id`, or has purged it.
     pub(super) fn matches(&self, log_id: &LogId<NID>) -> bool {
-        // Purged entries were committed, so every leader has them (paper, 5.4.3). The log id of the last purged one is
-        // still compared, so that nothing is appended after a different entry.
+        // Purged entries were committed, so every leader has them (paper, 5.4.3). The log id of the last
+        // purged one is still compared, so that nothing is appended after a different entry.
         self.state.log.may_have_purged(log_id) || self.state.log.holds(log_id)
     }
 
-    /// Skips the entries that the log has, truncates conflicting ones, and appends the rest. If they contradict a
-    /// committed entry, changes nothing and returns its index.
+    /// Skips the entries that the log has, truncates conflicting ones, and appends the rest. If they
+    /// contradict a committed entry, changes nothing and returns its index.
     fn take_entries<E: RaftEntry<NID, N>>(
         &mut self,
         entries: impl Iterator<Item = E> + Clone,
@@ -246,8 +251,8 @@ impl<NID: Copy> Envelope<NID> {
     }
 }
 
-/// Whether the entries follow `prev_log_id` without a gap, their leader ids neither decrease nor exceed the vote's, and
-/// their memberships are valid.
+/// Whether the entries follow `prev_log_id` without a gap, their leader ids neither decrease nor exceed the
+/// vote's, and their memberships are valid.
 fn well_formed<NID: NodeId, N: Node, E: RaftEntry<NID, N>>(
     header: &AppendHeader<NID>,
     entries: impl Iterator<Item = E>,

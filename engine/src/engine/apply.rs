@@ -1,12 +1,13 @@
-//! From commit to the state machine: which entries are committed, and how many of them are ordered to be applied.
+//! From commit to the state machine: which entries are committed, and how many of them are ordered to be
+//! applied.
 
 use super::Engine;
 use super::state::Role;
 use crate::{Command, LogId, LogIdOptionExt, Node, NodeId, Timestamp};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Commits the entries up to `upto`, which the log must have, and orders them to be applied. Does nothing if they
-    /// are committed already.
+    /// Commits the entries up to `upto`, which the log must have, and orders them to be applied. Does nothing
+    /// if they are committed already.
     pub(super) fn advance_commit(&mut self, upto: Option<LogId<NID>>) {
         let Some(upto) = upto.filter(|upto| Some(*upto) > self.state.committed) else { return };
         debug_assert!(self.state.log.holds(&upto), "{upto} is to be committed but is not in the log");

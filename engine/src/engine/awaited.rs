@@ -1,13 +1,14 @@
-//! What a leader waits for. For each write, its log store reports a flush, and each follower's task reports an answer. The leader
-//! needs only some of these to commit and apply the write. A driver may leave the others in its queue until something else wakes it.
+//! What a leader waits for. For each write, its log store reports a flush, and each follower's task reports
+//! an answer. The leader needs only some of these to commit and apply the write. A driver may leave the
+//! others in its queue until something else wakes it.
 
 use super::Engine;
 use super::state::{Leader, Role};
 use crate::{LogIdOptionExt, Node, NodeId};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Whether [`handle_log_flushed`](Self::handle_log_flushed) may order anything now. It does not while this node leads and can commit
-    /// and apply nothing more before a follower reports.
+    /// Whether [`handle_log_flushed`](Self::handle_log_flushed) may order anything now. It does not while
+    /// this node leads and can commit and apply nothing more before a follower reports.
     pub fn awaits_flush(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return true };
         let (lane, committed) = (&self.state.lane, self.state.committed.next_index());
@@ -18,9 +19,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 && self.end_on_quorum(leader, self.state.log.last().next_index()) > Some(committed))
     }
 
-    /// Whether a caller or a change may wait for [`handle_replication_report`](Self::handle_replication_report). None does while this node
-    /// leads, its last entry is a committed proposal, and no read, change of members or transfer is under way. Reports still tell it of higher
-    /// votes, and of what it may purge. So a driver must not delay them for longer than a heartbeat interval.
+    /// Whether a caller or a change may wait for
+    /// [`handle_replication_report`](Self::handle_replication_report). None does while this node leads, its
+    /// last entry is a committed proposal, and no read, change of members or transfer is under way. Reports
+    /// still tell it of higher votes, and of what it may purge. So a driver must not delay them for longer
+    /// than a heartbeat interval.
     #[deprecated(note = "delaying reports gains too little: pass each one to the engine when it arrives")]
     pub fn awaits_reports(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return true };
@@ -32,8 +35,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             || self.has_operation_under_way(leader)
     }
 
-    /// Whether this leader has begun something other than a write that its followers' answers must complete: a read, a change of
-    /// members, the removal of a node, a transfer, or a renewal of its leadership.
+    /// Whether this leader has begun something other than a write that its followers' answers must complete:
+    /// a read, a change of members, the removal of a node, a transfer, or a renewal of its leadership.
     pub(super) fn has_operation_under_way(&self, leader: &Leader<NID, N>) -> bool {
         !leader.reads.is_empty()
             || leader.asked.is_some()

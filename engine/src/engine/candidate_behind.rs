@@ -1,10 +1,11 @@
 //! Elections in which the first candidate's log is behind. After a busy leader has failed, this is usual: its
-//! [spare followers](Engine::is_spare) lack the newest entries, and cannot win. Two rules keep this from making the outage longer, and from
-//! overriding the priorities. Both change only when campaigns and transfers begin.
+//! [spare followers](Engine::is_spare) lack the newest entries, and cannot win. Two rules keep this from
+//! making the outage longer, and from overriding the priorities. Both change only when campaigns and
+//! transfers begin.
 //!
 //! - In a cluster of three, the voter that refuses such a candidate campaigns without further waiting.
-//! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up, unless it is
-//!   [avoided](Engine::avoid_as_leaders).
+//! - If that candidate has a higher priority, the new leader hands over to it as soon as it has caught up,
+//!   unless it is [avoided](Engine::avoid_as_leaders).
 //!
 //! A third rule keeps such a candidate from preventing all elections: see [`Engine::skip_terms`].
 
@@ -13,7 +14,8 @@ use super::{Engine, NUMBER_MAX};
 use crate::quorum::{self, VoteResult};
 use crate::{Node, NodeId, Timestamp, VoteReply};
 
-/// After this many terms without a new entry, this node [skips terms](Engine::skip_terms) to get ahead of a candidate that is behind.
+/// After this many terms without a new entry, this node [skips terms](Engine::skip_terms) to get ahead of a
+/// candidate that is behind.
 const TERMS_WITHOUT_ENTRY: u64 = 4;
 /// More terms than that candidate can begin during one election timeout of another node.
 const TERMS_SKIPPED: u64 = 8;
@@ -37,9 +39,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called with each answer to a vote request. A candidate without pre-vote raises its term at each timeout. If its log is
-    /// so far behind that it does not know this node as a voter, this node learns each term only from a refusal, and would
-    /// ask for the next one too late, for ever. So its next campaign leaves out some terms.
+    /// Called with each answer to a vote request. A candidate without pre-vote raises its term at each
+    /// timeout. If its log is so far behind that it does not know this node as a voter, this node learns each
+    /// term only from a refusal, and would ask for the next one too late, for ever. So its next campaign
+    /// leaves out some terms.
     pub(super) fn skip_terms(&mut self, voter: &VoteReply<NID>) {
         // A campaign that a leader wants is repeated without a timeout.
         let is_wanted = matches!(&self.state.role, Role::Candidate(candidate) if candidate.deposes.is_some());
@@ -57,8 +60,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.timing.preferred.is_some_and(|(id, _)| id == follower)
     }
 
-    /// Called after each report of `follower`. Hands over to it if it was preferred in the election of this leader, and has the
-    /// leader's first entry.
+    /// Called after each report of `follower`. Hands over to it if it was preferred in the election of this
+    /// leader, and has the leader's first entry.
     pub(super) fn hand_over_if_preferred(&mut self, now: Timestamp, follower: NID) {
         let Some((_, until)) = self.timing.preferred.filter(|(id, _)| *id == follower) else { return };
         let Role::Leader(leader) = &self.state.role else { return };

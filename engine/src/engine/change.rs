@@ -1,9 +1,10 @@
-//! Membership changes (thesis 4.1 to 4.3). A caller or a promotion begins a change. If the voters change, it goes
-//! through a joint membership, and the node that leads at that time ends it.
+//! Membership changes (thesis 4.1 to 4.3). A caller or a promotion begins a change. If the voters change, it
+//! goes through a joint membership, and the node that leads at that time ends it.
 //!
-//! A membership is in force from the moment it is appended. At most one is not committed: a change begins only if the
-//! membership in force is committed and uniform, and the leader appends the uniform one that ends the change only when
-//! the joint one is committed. Before the voters change, they are asked for a sign of life (`sign_of_life.rs`).
+//! A membership is in force from the moment it is appended. At most one is not committed: a change begins
+//! only if the membership in force is committed and uniform, and the leader appends the uniform one that ends
+//! the change only when the joint one is committed. Before the voters change, they are asked for a sign of
+//! life (`sign_of_life.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +18,25 @@ use crate::{
     TimeoutNowRequest, Timestamp,
 };
 
-/// The membership with which a change begins; `None` if there is nothing to change; or why there is no change.
+/// The membership with which a change begins; `None` if there is nothing to change; or why there is no
+/// change.
 pub(super) type Planned<NID, N> = Result<Option<Membership<NID, N>>, ChangeRefused<NID>>;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Changes the membership, if all preconditions are met. Answers [`Reply::Membership`] when the uniform membership
-    /// at the end of the change is committed, or at once if the change is refused. If the membership in force is
-    /// already as requested, nothing is written. Then the answer comes when a quorum has confirmed that this node still
-    /// leads: another node may have become leader and changed the membership, and this node may not know it. The refusal
-    /// [`InvalidChange::UnknownNode`] waits for the same reason.
+    /// Changes the membership, if all preconditions are met. Answers [`Reply::Membership`] when the uniform
+    /// membership at the end of the change is committed, or at once if the change is refused. If the
+    /// membership in force is already as requested, nothing is written. Then the answer comes when a quorum
+    /// has confirmed that this node still leads: another node may have become leader and changed the
+    /// membership, and this node may not know it. The refusal [`InvalidChange::UnknownNode`] waits for the
+    /// same reason.
     ///
-    /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life. The change
-    /// begins when a majority of each voter set that will be in force has answered. If that takes longer than the
-    /// shortest election timeout, the answer is [`ChangeRefused::VotersSilent`].
+    /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life.
+    /// The change begins when a majority of each voter set that will be in force has answered. If that takes
+    /// longer than the shortest election timeout, the answer is [`ChangeRefused::VotersSilent`].
     ///
-    /// The answer does not wait until the membership is applied. If this node loses its leadership after the change has
-    /// begun, the answer is [`ChangeRefused::LeadershipLost`]. The next leader finishes the change that it finds in its
-    /// log.
+    /// The answer does not wait until the membership is applied. If this node loses its leadership after the
+    /// change has begun, the answer is [`ChangeRefused::LeadershipLost`]. The next leader finishes the change
+    /// that it finds in its log.
     pub fn change_membership(
         &mut self,
         now: Timestamp,
@@ -51,9 +54,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// As [`change_membership`](Self::change_membership), but the voters are not asked for a sign of life. The change
-    /// needs the same majorities as any other: if the voters do not answer, it stays unfinished, and the service stops
-    /// until they do.
+    /// As [`change_membership`](Self::change_membership), but the voters are not asked for a sign of life.
+    /// The change needs the same majorities as any other: if the voters do not answer, it stays unfinished,
+    /// and the service stops until they do.
     pub fn force_membership_change(
         &mut self,
         now: Timestamp,
@@ -66,13 +69,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Raises the version of the cluster to `to`, with a membership entry that changes nothing else. If `to` is `None`,
-    /// raises it to the newest version that this program and all members understand. `known` has the newest version
-    /// that each other member has shown to understand; a member that is missing there has shown none yet.
+    /// Raises the version of the cluster to `to`, with a membership entry that changes nothing else. If `to`
+    /// is `None`, raises it to the newest version that this program and all members understand. `known` has
+    /// the newest version that each other member has shown to understand; a member that is missing there has
+    /// shown none yet.
     ///
-    /// Answers [`Reply::Membership`] when the entry is committed, or at once if the change is refused: for the reasons
-    /// of [`change_membership`](Self::change_membership), or because a member does not answer or does not understand
-    /// the version. If the cluster already has this version or a newer one, nothing is written.
+    /// Answers [`Reply::Membership`] when the entry is committed, or at once if the change is refused: for
+    /// the reasons of [`change_membership`](Self::change_membership), or because a member does not answer or
+    /// does not understand the version. If the cluster already has this version or a newer one, nothing is
+    /// written.
     pub fn raise_version(
         &mut self,
         now: Timestamp,
@@ -85,9 +90,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes have all shown that they understand `to` when
-    /// they formed it. These need not answer now. One that has since shown an older version still keeps the version down. With
-    /// `requires_token`, the same entry states that the token is required.
+    /// Like [`raise_version`](Self::raise_version), for a new cluster whose nodes have all shown that they
+    /// understand `to` when they formed it. These need not answer now. One that has since shown an older
+    /// version still keeps the version down. With `requires_token`, the same entry states that the token is
+    /// required.
     pub fn raise_agreed_version(
         &mut self,
         now: Timestamp,
@@ -102,8 +108,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// States whether nodes demand the cluster's token from each other, with a membership entry that changes nothing else. The
-    /// caller has made sure that all members have it. Answers like [`change_membership`](Self::change_membership).
+    /// States whether nodes demand the cluster's token from each other, with a membership entry that changes
+    /// nothing else. The caller has made sure that all members have it. Answers like
+    /// [`change_membership`](Self::change_membership).
     pub fn set_token_required(
         &mut self,
         now: Timestamp,
@@ -116,8 +123,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
-    /// Whether the last membership that is known to be committed requires the cluster's token. Those from before this node was
-    /// admitted do not count: a new node that receives them must not refuse its leader for what was taken back since.
+    /// Whether the last membership that is known to be committed requires the cluster's token. Those from
+    /// before this node was admitted do not count: a new node that receives them must not refuse its leader
+    /// for what was taken back since.
     pub fn requires_token(&self) -> bool {
         let committed = &self.state.memberships[0].membership;
         committed.requires_token() && (committed.knows(&self.config.replica) || self.is_removed())
@@ -139,8 +147,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             .then(|| membership.clone().with_token_required(required)))
     }
 
-    /// The membership with the raised version; `None` if there is nothing to raise. The nodes of the first membership have shown
-    /// that they understand `agreed`.
+    /// The membership with the raised version; `None` if there is nothing to raise. The nodes of the first
+    /// membership have shown that they understand `agreed`.
     fn plan_version(
         &self,
         to: Option<ClusterVersion>,
@@ -180,8 +188,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         Ok(Some(membership.clone().with_version(to)))
     }
 
-    /// Appends the membership with which the change of `token` begins, or answers why there is no change. If there is
-    /// nothing to change, or the change names an unknown node, the answer waits until a quorum has confirmed that this node leads.
+    /// Appends the membership with which the change of `token` begins, or answers why there is no change. If
+    /// there is nothing to change, or the change names an unknown node, the answer waits until a quorum has
+    /// confirmed that this node leads.
     pub(super) fn begin_or_refuse(&mut self, now: Timestamp, token: u64, planned: Planned<NID, N>) {
         let membership = match planned {
             Ok(Some(membership)) => membership,
@@ -233,9 +242,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// This node's leadership, if a change of the membership may begin. This needs four things: the leader's first
-    /// entry is committed; the membership in force is committed; it is uniform; and no caller's change waits for the
-    /// answers of its voters.
+    /// This node's leadership, if a change of the membership may begin. This needs four things: the leader's
+    /// first entry is committed; the membership in force is committed; it is uniform; and no caller's change
+    /// waits for the answers of its voters.
     fn may_change(&self) -> Result<&Leader<NID, N>, ChangeRefused<NID>> {
         let leader = self.leads_alone()?;
         if self.state.committed < Some(leader.first_own) {
@@ -292,7 +301,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         LogId { leader_id: self.state.vote.leader_id(), index: self.state.log.last().next_index() }
     }
 
-    /// Appends a membership. It is in force at once: the leader replicates to its nodes, and its voters decide.
+    /// Appends a membership. It is in force at once: the leader replicates to its nodes, and its voters
+    /// decide.
     pub(super) fn append_membership(&mut self, now: Timestamp, membership: Membership<NID, N>) {
         // If voters were asked for the promotion of a learner, that was about the membership before this one.
         self.end_question();
@@ -305,8 +315,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.advance_leader_commit(now);
     }
 
-    /// Starts and stops replication tasks after the membership in force has changed from `before`. A node with another
-    /// address or another store gets a new task. All other tasks continue.
+    /// Starts and stops replication tasks after the membership in force has changed from `before`. A node
+    /// with another address or another store gets a new task. All other tasks continue.
     pub(super) fn update_replications(&mut self, now: Timestamp, before: &Membership<NID, N>) {
         let me = self.id();
         let stored = self.membership().clone();
@@ -326,8 +336,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                     known.session = session;
                     known.leaving = None;
                     if moved {
-                        // The leader finds out again what the log at this address has. What is committed stays
-                        // committed.
+                        // The leader finds out again what the log at this address has. What is committed
+                        // stays committed.
                         (known.matched, known.needed, known.caught_up) = (None, 0, false);
                     }
                 }
@@ -351,15 +361,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
         }
         self.state.session = session;
-        // Tasks stop here only if another one replaces them. A removed node still gets entries until it knows of its
-        // removal.
+        // Tasks stop here only if another one replaces them. A removed node still gets entries until it knows
+        // of its removal.
         if !start.is_empty() {
             self.push(Command::RebuildReplications { start, stop });
         }
     }
 
-    /// Called when entries were committed. Takes the next step of a change under way, answers its caller when it is
-    /// finished, and then deals with removed nodes. If this node itself was removed, it steps down.
+    /// Called when entries were committed. Takes the next step of a change under way, answers its caller when
+    /// it is finished, and then deals with removed nodes. If this node itself was removed, it steps down.
     pub(super) fn settle_change(&mut self, now: Timestamp) {
         let committed = self.state.committed;
         let stored = self.membership();
@@ -385,8 +395,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_promotion(now);
     }
 
-    /// A removed leader leads until its removal is committed. Then it tells the voter that has most of the log to
-    /// campaign at once, and steps down.
+    /// A removed leader leads until its removal is committed. Then it tells the voter that has most of the
+    /// log to campaign at once, and steps down.
     fn leave_to_the_best(&mut self, now: Timestamp) {
         let membership = &self.membership().membership;
         let Role::Leader(leader) = &self.state.role else { return };
@@ -405,8 +415,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.step_down(now, StepDown::Removed);
     }
 
-    /// Ends the replication to removed nodes that know of their removal. The removal must be committed, the node must
-    /// have its entry, and must have confirmed a position that was drawn after that.
+    /// Ends the replication to removed nodes that know of their removal. The removal must be committed, the
+    /// node must have its entry, and must have confirmed a position that was drawn after that.
     pub(super) fn stop_replicating_to_removed(&mut self, now: Timestamp) {
         let committed = self.state.committed;
         let Role::Leader(leader) = &mut self.state.role else { return };
@@ -461,8 +471,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::RebuildReplications { start: Vec::new(), stop });
     }
 
-    /// Checks whether the catch-up round of a follower is over, and begins the next one. Called when the follower's
-    /// task has reported.
+    /// Checks whether the catch-up round of a follower is over, and begins the next one. Called when the
+    /// follower's task has reported.
     pub(super) fn update_catch_up_round(&mut self, now: Timestamp, id: NID) {
         let end = self.state.log.last().next_index();
         let limit = self.config.election_timeout_min;
@@ -475,8 +485,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether a learner may become a voter. It must answer, and have the whole log or get new entries fast enough
-    /// (thesis 4.2.1).
+    /// Whether a learner may become a voter. It must answer, and have the whole log or get new entries fast
+    /// enough (thesis 4.2.1).
     fn is_caught_up(&self, now: Timestamp, id: &NID) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         let Some(follower) = leader.followers.get(id).filter(|follower| follower.reachable) else {
@@ -491,8 +501,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         follower.matched == self.state.log.last() || (follower.caught_up && in_time)
     }
 
-    /// Promotes learners that should become voters by themselves, if they have caught up, no other change is under way
-    /// and the voters answer. The log states which learners these are, so every leader knows.
+    /// Promotes learners that should become voters by themselves, if they have caught up, no other change is
+    /// under way and the voters answer. The log states which learners these are, so every leader knows.
     pub(super) fn consider_promotion(&mut self, now: Timestamp) {
         let membership = &self.membership().membership;
         if self.timing.leader.asked.is_some() || !membership.has_learner_to_promote() {

@@ -1,12 +1,12 @@
 //! The invariants of one node, checked after every call if debug assertions are on.
 //!
-//! Every method that changes the engine begins with [`Engine::enter`]. This checks the state that the call before has
-//! left, and panics with the name of that call if an invariant is broken. [`Engine::take_commands`] checks it too.
-//! Without debug assertions, nothing of this is compiled.
+//! Every method that changes the engine begins with [`Engine::enter`]. This checks the state that the call
+//! before has left, and panics with the name of that call if an invariant is broken.
+//! [`Engine::take_commands`] checks it too. Without debug assertions, nothing of this is compiled.
 //!
-//! The time for a check does not depend on the length of the log or of the queues. Values that a call may change are
-//! compared with those of the last check. Rules for each follower or each waiting answer are checked for a few of them
-//! at a time, in turn. Only if the followers have changed, all of them are checked.
+//! The time for a check does not depend on the length of the log or of the queues. Values that a call may
+//! change are compared with those of the last check. Rules for each follower or each waiting answer are
+//! checked for a few of them at a time, in turn. Only if the followers have changed, all of them are checked.
 
 mod leader;
 
@@ -58,8 +58,8 @@ struct LastCheck<NID> {
     followers: SameFollowers<NID>,
 }
 
-/// If these three are unchanged, so are the followers: the entry that states the membership, the number of the newest
-/// session, and the number of followers.
+/// If these three are unchanged, so are the followers: the entry that states the membership, the number of
+/// the newest session, and the number of followers.
 type SameFollowers<NID> = (Option<LogId<NID>>, u64, usize);
 
 /// An assertion whose message names the call that broke it.
@@ -138,7 +138,8 @@ impl<NID: NodeId> Checker<NID> {
         self.commands = commands.len();
     }
 
-    /// applied <= ordered <= min(committed, durable), and all of it within the log; purged <= snapshot <= ordered.
+    /// applied <= ordered <= min(committed, durable), and all of it within the log; purged <= snapshot <=
+    /// ordered.
     fn check_log<N: Node>(&self, engine: &Engine<NID, N>) {
         let (call, state) = (self.call, &engine.state);
         let end = state.log.last().next_index();
@@ -282,7 +283,8 @@ impl<NID: NodeId> Checker<NID> {
         let counters = counters(engine);
         let grew = before.counters.iter().zip(&counters).all(|(then, now)| then <= now);
         holds!(call, grew, "a counter fell, of {:?} to {counters:?}", before.counters);
-        // State machine safety (paper, figure 3) needs this: a committed entry stays in the log until it is purged.
+        // State machine safety (paper, figure 3) needs this: a committed entry stays in the log until it is
+        // purged.
         if let Some(committed) = before.committed {
             let there = committed.index < state.log.purged().next_index() || state.log.holds(&committed);
             holds!(call, there, "{committed} was committed, but the log no longer has it");

@@ -6,17 +6,19 @@ use crate::Timestamp;
 
 /// How many times are kept at most.
 const KEPT_MAX: usize = 1024;
-/// How many are kept even if every follower has confirmed them. Answers may come in another order than they were sent.
+/// How many are kept even if every follower has confirmed them. Answers may come in another order than they
+/// were sent.
 const KEPT_MIN: usize = 64;
 
-/// Positions with their times, in ascending order. Those that every follower has confirmed are removed. If there are still too
-/// many, some old ones are left out, and the time of an earlier position is used for them.
+/// Positions with their times, in ascending order. Those that every follower has confirmed are removed. If
+/// there are still too many, some old ones are left out, and the time of an earlier position is used for
+/// them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DrawTimes(VecDeque<(u64, Timestamp)>);
 
 impl DrawTimes {
-    /// Notes that `position` was drawn at `now`. Every follower has confirmed the positions up to `confirmed`. If there are too
-    /// many times without those, removes every second one of the older half.
+    /// Notes that `position` was drawn at `now`. Every follower has confirmed the positions up to
+    /// `confirmed`. If there are too many times without those, removes every second one of the older half.
     pub(crate) fn note(&mut self, position: u64, now: Timestamp, confirmed: u64) {
         while self.0.len() >= KEPT_MIN && self.0[1].0 <= confirmed {
             self.0.pop_front();
@@ -46,8 +48,8 @@ impl DrawTimes {
         after.checked_sub(1).map(|i| self.0[i].1)
     }
 
-    /// Keeps only the newest time, to free memory. An answer that confirms an older position then counts for nothing, which is
-    /// safe.
+    /// Keeps only the newest time, to free memory. An answer that confirms an older position then counts for
+    /// nothing, which is safe.
     pub(crate) fn shrink(&mut self) {
         self.0 = self.0.back().copied().map_or_else(VecDeque::new, |newest| [newest].into());
     }

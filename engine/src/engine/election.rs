@@ -26,11 +26,12 @@ pub(super) enum VoteAnswer {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Called when this node has heard from no leader for an election timeout. Asks the other voters if it would win a
-    /// campaign (pre-vote, thesis 9.6). Campaigns at once if it is the only voter or pre-vote is off.
+    /// Called when this node has heard from no leader for an election timeout. Asks the other voters if it
+    /// would win a campaign (pre-vote, thesis 9.6). Campaigns at once if it is the only voter or pre-vote is
+    /// off.
     ///
-    /// A pre-vote promises nothing and writes nothing. So a node that cannot win raises no term, neither its own nor
-    /// that of others.
+    /// A pre-vote promises nothing and writes nothing. So a node that cannot win raises no term, neither its
+    /// own nor that of others.
     pub(super) fn seek_election(&mut self, now: Timestamp) {
         if !self.config.pre_vote || self.is_lone_voter() {
             return self.campaign(now, None);
@@ -41,10 +42,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_vote_requests(vote, Round::PreVote, None);
     }
 
-    /// Does now what this node would do after an election timeout. Only the waiting is left out: pre-vote, promises and
-    /// the comparison of logs decide as usual, so a leader that works is not replaced. If this node has given a promise
-    /// to a leader, it campaigns when the promise has ended, unless the leader sends another message. Returns whether
-    /// this node may campaign at all: it is a voter, and does not lead.
+    /// Does now what this node would do after an election timeout. Only the waiting is left out: pre-vote,
+    /// promises and the comparison of logs decide as usual, so a leader that works is not replaced. If this
+    /// node has given a promise to a leader, it campaigns when the promise has ended, unless the leader sends
+    /// another message. Returns whether this node may campaign at all: it is a voter, and does not lead.
     pub fn trigger_elect(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_elect");
         let may = self.is_voter() && !matches!(self.state.role, Role::Leader(_));
@@ -54,20 +55,20 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         may
     }
 
-    /// Whether this node has waited long enough for a leader: [`handle_deadline`](Self::handle_deadline) would now begin a
-    /// campaign. A driver of many groups may [delay](Self::delay_election) it.
+    /// Whether this node has waited long enough for a leader: [`handle_deadline`](Self::handle_deadline)
+    /// would now begin a campaign. A driver of many groups may [delay](Self::delay_election) it.
     pub fn wants_to_campaign(&self, now: Timestamp) -> bool {
         !matches!(self.state.role, Role::Leader(_)) && self.timing.election.is_some_and(|due| due <= now)
     }
 
-    /// When this node will want to campaign. Every message of a leader and every vote for another node changes it. `None`: it leads,
-    /// or does not campaign.
+    /// When this node will want to campaign. Every message of a leader and every vote for another node
+    /// changes it. `None`: it leads, or does not campaign.
     pub fn election_deadline(&self) -> Option<Timestamp> {
         self.timing.election.filter(|_| !matches!(self.state.role, Role::Leader(_)))
     }
 
-    /// If this node [wants to campaign](Self::wants_to_campaign), it waits for `time` more. Messages change its election deadline as
-    /// usual.
+    /// If this node [wants to campaign](Self::wants_to_campaign), it waits for `time` more. Messages change
+    /// its election deadline as usual.
     pub fn delay_election(&mut self, now: Timestamp, time: Duration) {
         self.enter("delay_election");
         if self.wants_to_campaign(now) {
@@ -80,9 +81,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.timing.heard.is_some()
     }
 
-    /// Makes [`leader`](Self::leader) return `None` until a leader sends a message again, so that callers are no longer
-    /// sent to the present one. This node's promise to the leader, its vote and its election deadline stay as they are.
-    /// Returns whether this node knew another node as leader. A leader does not forget itself.
+    /// Makes [`leader`](Self::leader) return `None` until a leader sends a message again, so that callers are
+    /// no longer sent to the present one. This node's promise to the leader, its vote and its election
+    /// deadline stay as they are. Returns whether this node knew another node as leader. A leader does not
+    /// forget itself.
     pub fn forget_leader(&mut self) -> bool {
         self.enter("forget_leader");
         let forgets = matches!(self.state.role, Role::Follower) && self.leader().is_some();
@@ -92,16 +94,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Begins an election: this node votes for itself in a new term, and sets a new election deadline.
     ///
-    /// It sends the vote requests only when its vote is durable. Log writes complete in order, so every entry that the
-    /// requests advertise is durable then, too. `deposes` is the vote of the leader that wants this campaign, if one
-    /// does.
+    /// It sends the vote requests only when its vote is durable. Log writes complete in order, so every entry
+    /// that the requests advertise is durable then, too. `deposes` is the vote of the leader that wants this
+    /// campaign, if one does.
     pub(super) fn campaign(&mut self, now: Timestamp, deposes: Option<Vote<NID>>) {
         let Some(vote) = self.next_vote(now) else { return };
         self.state.role = Role::Candidate(Candidate { asked: false, deposes, answers: BTreeMap::new() });
         self.save_vote(vote);
     }
 
-    /// The vote for the next campaign; `None` if this node may not campaign now. Sets the deadline of the next attempt.
+    /// The vote for the next campaign; `None` if this node may not campaign now. Sets the deadline of the
+    /// next attempt.
     fn next_vote(&mut self, now: Timestamp) -> Option<Vote<NID>> {
         self.timing.election = None;
         if !self.is_voter() {
@@ -123,24 +126,25 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return None;
         }
         if self.state.installing.is_some() {
-            // The log is about to be replaced by a snapshot, so the request would advertise another last entry than the
-            // log will have.
+            // The log is about to be replaced by a snapshot, so the request would advertise another last
+            // entry than the log will have.
             return None;
         }
         if self.state.lane.flushed() < self.state.vote_io {
-            // The last vote is not durable yet. If a campaign is under way, it sends its requests as soon as the vote
-            // is. Another campaign would only raise the term of the others, for a node whose disk is faulty.
+            // The last vote is not durable yet. If a campaign is under way, it sends its requests as soon as
+            // the vote is. Another campaign would only raise the term of the others, for a node whose disk is
+            // faulty.
             return None;
         }
-        // After a crash, the store may have a leader's snapshot, but not the vote under which it came. So the term of
-        // the last entry counts too.
+        // After a crash, the store may have a leader's snapshot, but not the vote under which it came. So the
+        // term of the last entry counts too.
         let logged = self.state.log.last().map_or(0, |last| last.leader_id.term);
         let term = self.state.vote.term.max(self.state.seen_term).max(logged) + 1;
         (term <= NUMBER_MAX).then(|| Vote::new(term, self.id()))
     }
 
-    /// Called when log writes have become durable. If this node's own vote is among them, counts it and asks the other
-    /// voters.
+    /// Called when log writes have become durable. If this node's own vote is among them, counts it and asks
+    /// the other voters.
     pub(super) fn ask_for_votes(&mut self, now: Timestamp) {
         let durable = self.state.lane.flushed() >= self.state.vote_io;
         let me = self.id();
@@ -175,21 +179,24 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.commands.extend(requests);
     }
 
-    /// Grants or refuses a vote. Answers [`Reply::Vote`](crate::Reply::Vote), with a grant only when it is durable.
+    /// Grants or refuses a vote. Answers [`Reply::Vote`](crate::Reply::Vote), with a grant only when it is
+    /// durable.
     ///
-    /// This node grants its vote if the vote asked for is greater than its own, and the candidate's log is at least as
-    /// complete as its own. So it grants at most one in a term. A node that is in no cluster grants none. It refuses a
-    /// candidate for which its membership names another store, unless the candidate's store was admitted later.
+    /// This node grants its vote if the vote asked for is greater than its own, and the candidate's log is at
+    /// least as complete as its own. So it grants at most one in a term. A node that is in no cluster grants
+    /// none. It refuses a candidate for which its membership names another store, unless the candidate's
+    /// store was admitted later.
     ///
-    /// A candidate that was removed may be unable to learn this from its own log. The answer tells it so, if the
-    /// committed membership does not contain it and its log does not reach beyond what this node knows to be committed.
-    /// Its log may contain the entry that removes it: perhaps the candidate does not know that the entry is committed,
-    /// and no leader replicates to it any more. If its log reaches further, the cluster may need this log (thesis
-    /// 4.2.2), or it may contain a later admission. Then the request is judged as usual.
+    /// A candidate that was removed may be unable to learn this from its own log. The answer tells it so, if
+    /// the committed membership does not contain it and its log does not reach beyond what this node knows to
+    /// be committed. Its log may contain the entry that removes it: perhaps the candidate does not know that
+    /// the entry is committed, and no leader replicates to it any more. If its log reaches further, the
+    /// cluster may need this log (thesis 4.2.2), or it may contain a later admission. Then the request is
+    /// judged as usual.
     ///
-    /// This node refuses every request, and keeps its vote, while its promise to a leader lasts, or while it leads
-    /// itself and a quorum answers. The exception is a campaign that this leader itself wants. A pre-vote is judged in
-    /// the same way, but changes nothing.
+    /// This node refuses every request, and keeps its vote, while its promise to a leader lasts, or while it
+    /// leads itself and a quorum answers. The exception is a campaign that this leader itself wants. A
+    /// pre-vote is judged in the same way, but changes nothing.
     pub fn handle_vote_request(&mut self, now: Timestamp, token: u64, request: VoteRequest<NID>) {
         self.enter("handle_vote_request");
         let round = if request.pre_vote { Round::PreVote } else { Round::Vote };
@@ -253,8 +260,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if reply.removed {
             return self.hear_of_removal();
         }
-        // A grant states the vote that was granted. The answer to a pre-vote states the voter's own vote, which has not
-        // changed.
+        // A grant states the vote that was granted. The answer to a pre-vote states the voter's own vote,
+        // which has not changed.
         let granted = reply.granted && (reply.pre_vote || reply.vote.same_candidate(&asked));
         // A voter cannot take back a grant, whatever a later answer says.
         let answer = answers.entry(reply.from.node_id).or_insert(granted);
@@ -271,8 +278,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let voters = self.state.membership().membership.voters();
         match quorum::vote_result(voters, |id| answers.get(id).copied()) {
             VoteResult::Won if pre_vote => self.campaign(now, None),
-            // A voter has a greater vote, and could not follow this node in this term. The others have just voted, and
-            // do not campaign before another timeout. So this node can still be elected in a later term.
+            // A voter has a greater vote, and could not follow this node in this term. The others have just
+            // voted, and do not campaign before another timeout. So this node can still be elected in a later
+            // term.
             VoteResult::Won if deposes.is_some() && self.state.seen_term > self.state.vote.term => {
                 self.campaign(now, deposes);
             }
@@ -312,20 +320,21 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether this log contradicts `replica`: it names another store for this node id, and the store of `replica` was
-    /// not admitted later. A node changes its store only if it is removed and added again later, and this log may not
-    /// have these changes yet.
+    /// Whether this log contradicts `replica`: it names another store for this node id, and the store of
+    /// `replica` was not admitted later. A node changes its store only if it is removed and added again
+    /// later, and this log may not have these changes yet.
     pub(super) fn contradicts(&self, replica: &Replica<NID>, admitted: Option<LogId<NID>>) -> bool {
         let member = self.membership().membership.nodes().get(&replica.node_id);
         member.is_some_and(|known| known.store_id != replica.store_id && admitted <= Some(known.admitted))
     }
 
-    /// Whether the candidate was removed: the committed membership does not contain it, and its log has nothing after
-    /// the last entry that is known to be committed. So an admission in its log is older than this membership, or was
-    /// never committed.
+    /// Whether the candidate was removed: the committed membership does not contain it, and its log has
+    /// nothing after the last entry that is known to be committed. So an admission in its log is older than
+    /// this membership, or was never committed.
     ///
-    /// The later memberships must not contain it either. After a restart, this node knows only that of its snapshot and the
-    /// last two of its log, so a committed one that has added the candidate may be missing between them.
+    /// The later memberships must not contain it either. After a restart, this node knows only that of its
+    /// snapshot and the last two of its log, so a committed one that has added the candidate may be missing
+    /// between them.
     fn has_removed(&self, request: &VoteRequest<NID>) -> bool {
         let memberships = &self.state.memberships;
         let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
@@ -336,9 +345,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
     }
 
-    /// A member has answered that this node was removed. This node stops campaigning, which would only disturb the
-    /// others, until a leader sends it a message. The caller has ignored answers to earlier requests: since those, this
-    /// node's log may have grown.
+    /// A member has answered that this node was removed. This node stops campaigning, which would only
+    /// disturb the others, until a leader sends it a message. The caller has ignored answers to earlier
+    /// requests: since those, this node's log may have grown.
     fn hear_of_removal(&mut self) {
         self.state.removed = true;
         self.state.role = Role::Follower;

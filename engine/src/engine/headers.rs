@@ -16,22 +16,25 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The head of an append of entries that follow `prev_log_id`, for a follower on store `to`. It carries the newest
-    /// position and asks for the promise.
+    /// The head of an append of entries that follow `prev_log_id`, for a follower on store `to`. It carries
+    /// the newest position and asks for the promise.
     ///
-    /// Valid only while this node leads. If your senders run on other tasks than the engine, build the header from the
-    /// values that you gave them: the vote must be that of the leadership under which the entries were read.
+    /// Valid only while this node leads. If your senders run on other tasks than the engine, build the header
+    /// from the values that you gave them: the vote must be that of the leadership under which the entries
+    /// were read.
     pub fn append_header(&self, to: StoreId, prev_log_id: Option<LogId<NID>>) -> AppendHeader<NID> {
         self.leadership().append_header(to, prev_log_id, self.state.committed, self.state.position)
     }
 
-    /// A heartbeat with the newest position, for a follower on store `to` that is known to hold the log up to `matched`:
-    /// it is told of no commitment beyond that. As [`append_header`](Self::append_header) otherwise.
+    /// A heartbeat with the newest position, for a follower on store `to` that is known to hold the log up to
+    /// `matched`: it is told of no commitment beyond that. As [`append_header`](Self::append_header)
+    /// otherwise.
     pub fn heartbeat_request(&self, to: StoreId, matched: Option<LogId<NID>>) -> HeartbeatRequest<NID> {
         self.leadership().heartbeat(to, self.state.committed.min(matched), self.state.position, None)
     }
 
-    /// The head of a snapshot, for a follower on store `to`. As [`append_header`](Self::append_header) otherwise.
+    /// The head of a snapshot, for a follower on store `to`. As [`append_header`](Self::append_header)
+    /// otherwise.
     pub fn snapshot_header(&self, to: StoreId, meta: SnapshotMeta<NID, N>) -> SnapshotHeader<NID, N> {
         self.leadership().snapshot_header(to, self.state.position, meta)
     }

@@ -28,7 +28,8 @@ pub enum NotProposed<NID> {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
-    /// This node is handing leadership over and takes no proposals meanwhile; see [`Engine::holds_proposals`].
+    /// This node is handing leadership over and takes no proposals meanwhile; see
+    /// [`Engine::holds_proposals`].
     Transferring {
         /// The node that leadership is being handed to.
         to: NID,
@@ -36,8 +37,8 @@ pub enum NotProposed<NID> {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// The log id that the next proposal gets. `None` if this node takes no proposals now: it does not lead, or it is
-    /// handing leadership over.
+    /// The log id that the next proposal gets. `None` if this node takes no proposals now: it does not lead,
+    /// or it is handing leadership over.
     pub fn next_proposal(&self) -> Option<LogId<NID>> {
         match &self.state.role {
             Role::Leader(leader) if leader.transfer.is_none() => Some(LogId {
@@ -49,8 +50,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Appends `count` proposals to the log, if this node leads. Their sizes
-    /// ([`RaftEntry::size`](crate::RaftEntry::size)) add up to `bytes`. The driver keeps the entries themselves. The
-    /// [`Command::AppendInputEntries`] that this call orders names their log ids.
+    /// ([`RaftEntry::size`](crate::RaftEntry::size)) add up to `bytes`. The driver keeps the entries
+    /// themselves. The [`Command::AppendInputEntries`] that this call orders names their log ids.
     ///
     /// # Errors
     /// [`NotProposed`]: nothing was appended.
@@ -81,8 +82,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         Ok(Proposed { leader_id, first_index: first })
     }
 
-    /// Called when a quorum has granted this node's vote. The new leader first appends a blank entry. When that entry
-    /// is committed, all entries before it are committed too (paper, 5.4.2 and 8).
+    /// Called when a quorum has granted this node's vote. The new leader first appends a blank entry. When
+    /// that entry is committed, all entries before it are committed too (paper, 5.4.2 and 8).
     pub(super) fn become_leader(&mut self, now: Timestamp) {
         self.timing.election = None;
         self.timing.leader = LeaderTiming::begin(&self.config, now);
@@ -140,9 +141,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.position
     }
 
-    /// When the next heartbeat is due, if the present one is not needed: callers use this leader, and every follower has
-    /// just confirmed a position that came with entries or for reads. Now and then a heartbeat is sent anyway, because
-    /// only heartbeats carry the state hash.
+    /// When the next heartbeat is due, if the present one is not needed: callers use this leader, and every
+    /// follower has just confirmed a position that came with entries or for reads. Now and then a heartbeat
+    /// is sent anyway, because only heartbeats carry the state hash.
     fn later_heartbeat(&self, now: Timestamp) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.state.role else { return None };
         let confirmed_at = |id| self.timing.leader.confirmed_at.get(id).copied();
@@ -155,8 +156,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             .then_some(due)
     }
 
-    /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at their times,
-    /// unless the leader rests: then they begin again.
+    /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at
+    /// their times, unless the leader rests: then they begin again.
     pub fn trigger_heartbeat(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_heartbeat");
         let leads = matches!(self.state.role, Role::Leader(_));
@@ -167,8 +168,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         leads
     }
 
-    /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered for the longest
-    /// election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress (`watchdog.rs`).
+    /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered
+    /// for the longest election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress
+    /// (`watchdog.rs`).
     pub(super) fn heartbeat_if_due(&mut self, now: Timestamp) {
         if self.timing.leader.heartbeat.is_none_or(|deadline| now < deadline) {
             return;
@@ -191,9 +193,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.send_heartbeat(now);
     }
 
-    /// The latest instant at which a quorum certainly still followed this leader. An answer from a follower proves this
-    /// for the instant at which the leader drew the position that the answer confirms. The result is never before the
-    /// start of this leadership, or the end of its last rest: during a rest, nobody is asked.
+    /// The latest instant at which a quorum certainly still followed this leader. An answer from a follower
+    /// proves this for the instant at which the leader drew the position that the answer confirms. The result
+    /// is never before the start of this leadership, or the end of its last rest: during a rest, nobody is
+    /// asked.
     pub(super) fn quorum_heard_at(&self, now: Timestamp) -> Timestamp {
         let me = self.id();
         let confirmed = &self.timing.leader.confirmed_at;
@@ -205,7 +208,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         .max(self.rest.awake_since)
     }
 
-    /// Evaluates a report of a replication task. Ignores it if another task replicates to this follower by now.
+    /// Evaluates a report of a replication task. Ignores it if another task replicates to this follower by
+    /// now.
     pub fn handle_replication_report(&mut self, now: Timestamp, report: ReplicationReport<NID>) {
         self.enter("handle_replication_report");
         let Role::Leader(leader) = &mut self.state.role else { return };
@@ -219,16 +223,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         {
             return self.hear_of_greater_vote(now, higher);
         }
-        // Count only a match that this log confirms. A follower cannot have entries that the leader did not send: a
-        // peer that claims them is lying.
+        // Count only a match that this log confirms. A follower cannot have entries that the leader did not
+        // send: a peer that claims them is lying.
         let matched = report.matched.filter(|matched| self.state.log.holds(matched));
         let catches_up = matched > follower.matched;
         follower.matched = follower.matched.max(matched);
         // Ignore a position that was not drawn yet: no message has carried it.
         let confirmed = if report.confirmed <= self.state.position { report.confirmed } else { 0 };
         follower.confirmed = follower.confirmed.max(confirmed);
-        // A new task does not know yet what earlier tasks have learned: the follower needs nothing up to its last
-        // match.
+        // A new task does not know yet what earlier tasks have learned: the follower needs nothing up to its
+        // last match.
         follower.needed = report.needed.max(follower.matched.next_index());
         let is_back = report.reachable && !follower.reachable;
         let is_lost = follower.reachable && !report.reachable;
@@ -263,9 +267,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.renew_leadership(now);
     }
 
-    /// The replication tasks that this leader has ordered, for a driver that ended them all while
-    /// [nothing was to be sent](Self::is_at_rest). The old tasks report nothing more, so the sessions stay the same. Continue
-    /// with [`Sender::resume`](crate::Sender::resume) for a follower that answered, and with
+    /// The replication tasks that this leader has ordered, for a driver that ended them all while [nothing
+    /// was to be sent](Self::is_at_rest). The old tasks report nothing more, so the sessions stay the same.
+    /// Continue with [`Sender::resume`](crate::Sender::resume) for a follower that answered, and with
     /// [`Sender::retry`](crate::Sender::retry) for one that did not.
     pub fn replications(&self) -> Vec<ReplicationTarget<NID, N>> {
         let Role::Leader(leader) = &self.state.role else { return Vec::new() };
@@ -276,8 +280,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         followers.collect()
     }
 
-    /// The replication task of `session` has ended without an order. If this node still leads and `target` is still a
-    /// member, it starts a new task.
+    /// The replication task of `session` has ended without an order. If this node still leads and `target` is
+    /// still a member, it starts a new task.
     pub fn handle_replication_ended(&mut self, target: NID, session: u64) {
         self.enter("handle_replication_ended");
         let last = self.state.log.last();
@@ -295,8 +299,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::RebuildReplications { start: vec![start], stop: vec![session] });
     }
 
-    /// Commits the entries that are durable on a quorum, if the last of them is of this leadership (paper, 5.4.2: a
-    /// leader never commits entries of an earlier term by counting them).
+    /// Commits the entries that are durable on a quorum, if the last of them is of this leadership (paper,
+    /// 5.4.2: a leader never commits entries of an earlier term by counting them).
     pub(super) fn advance_leader_commit(&mut self, now: Timestamp) {
         let Role::Leader(leader) = &self.state.role else { return };
         if self.state.committed == self.state.log.last() {
@@ -330,8 +334,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         )
     }
 
-    /// Ends the leadership. The replication tasks stop. The next leader decides about writes that are not committed. Waiting
-    /// reads, membership changes and transfers are answered.
+    /// Ends the leadership. The replication tasks stop. The next leader decides about writes that are not
+    /// committed. Waiting reads, membership changes and transfers are answered.
     pub(super) fn give_up_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.state.role, Role::Follower) else { return };
         self.timing.leader = LeaderTiming::default();
@@ -343,7 +347,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.respond(token, Reply::Membership(Err(ChangeRefused::LeadershipLost)));
         }
         if let Some(Transfer { token: Some(token), told, .. }) = leader.transfer {
-            // Before it is told to campaign, the target cannot have ended this leadership: the transfer has failed.
+            // Before it is told to campaign, the target cannot have ended this leadership: the transfer has
+            // failed.
             let result = if told { Ok(()) } else { Err(TransferRefused::NotLeader { leader: None }) };
             self.respond(token, Reply::Transfer(result));
         }

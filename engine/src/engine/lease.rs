@@ -1,14 +1,14 @@
-//! The leader's lease: the time for which the followers' promises exclude another leader. With a lease, reads need no
-//! round of messages (thesis 6.4.1).
+//! The leader's lease: the time for which the followers' promises exclude another leader. With a lease, reads
+//! need no round of messages (thesis 6.4.1).
 //!
-//! A follower's promise begins when it receives the leader's message. The leader counts it from the earlier time when
-//! it drew the position in that message, and subtracts what the clocks may differ in rate. While the promises of a
-//! quorum last, no other node can be elected, so nothing is committed but what this leader has committed. The leader
-//! needs no promise from itself: it grants no votes while it counts on the lease, and none to another node before it
-//! has stepped down.
+//! A follower's promise begins when it receives the leader's message. The leader counts it from the earlier
+//! time when it drew the position in that message, and subtracts what the clocks may differ in rate. While
+//! the promises of a quorum last, no other node can be elected, so nothing is committed but what this leader
+//! has committed. The leader needs no promise from itself: it grants no votes while it counts on the lease,
+//! and none to another node before it has stepped down.
 //!
-//! After the leader has told a node to campaign, it has no lease until the end of the term. That node may release the
-//! others from their promises, at once or much later.
+//! After the leader has told a node to campaign, it has no lease until the end of the term. That node may
+//! release the others from their promises, at once or much later.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::promise::Promise;
 use crate::{Node, NodeId, Promised, Timestamp, quorum};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Whether this node leads, and its followers' promises exclude another leader at `now`. Always false unless
-    /// [`lease_reads`](crate::EngineConfig::lease_reads) is set.
+    /// Whether this node leads, and its followers' promises exclude another leader at `now`. Always false
+    /// unless [`lease_reads`](crate::EngineConfig::lease_reads) is set.
     pub fn has_lease(&self, now: Timestamp) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         self.config.lease_reads && !leader.released && self.has_promises(now)
@@ -35,9 +35,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         until.is_some_and(|until| now < until)
     }
 
-    /// As [`read_index`](Self::read_index), but with a lease the reads wait for no round of messages. They wait only
-    /// until this node has applied what is committed now, and at least the first entry of this leadership. Without a
-    /// lease, this is [`read_index`](Self::read_index).
+    /// As [`read_index`](Self::read_index), but with a lease the reads wait for no round of messages. They
+    /// wait only until this node has applied what is committed now, and at least the first entry of this
+    /// leadership. Without a lease, this is [`read_index`](Self::read_index).
     pub fn read_lease(&mut self, now: Timestamp, tokens: Vec<u64>) {
         self.enter("read_lease");
         let Role::Leader(leader) = &self.state.role else { return self.read_index(now, tokens) };

@@ -6,25 +6,27 @@ use super::Engine;
 use super::append::Envelope;
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
 
-/// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. It grants no vote,
-/// acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore), this is stored with the vote and
-/// survives restarts.
+/// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. It
+/// grants no vote, acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore),
+/// this is stored with the vote and survives restarts.
 ///
-/// The way back: the other members commit the node's removal, and it joins with a new store. Keep the old directory until the
-/// cluster serves without it.
+/// The way back: the other members commit the node's removal, and it joins with a new store. Keep the old
+/// directory until the cluster serves without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Misfit {
-    /// This store has lost writes that it had acknowledged: the directory was restored from an older copy, or its log has
-    /// become shorter. A leader's message or the store itself has shown it. Others may have counted on the lost writes.
+    /// This store has lost writes that it had acknowledged: the directory was restored from an older copy, or
+    /// its log has become shorter. A leader's message or the store itself has shown it. Others may have
+    /// counted on the lost writes.
     SetBack,
-    /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that it does not know
-    /// any more.
+    /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that
+    /// it does not know any more.
     LostVote,
-    /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was replaced.
+    /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was
+    /// replaced.
     OtherStore,
-    /// A leader has other entries in the place of those that this node knows to be committed. This node may be the one
-    /// with the true log: do not replace it before its directory was compared with the others.
+    /// A leader has other entries in the place of those that this node knows to be committed. This node may
+    /// be the one with the true log: do not replace it before its directory was compared with the others.
     Contradicted,
 }
 
@@ -47,15 +49,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The driver reports that the store has lost writes which it had acknowledged, perhaps in another group, and that the
-    /// store remembers this. From now on this node takes no part ([`Misfit::SetBack`]). A leader steps down.
+    /// The driver reports that the store has lost writes which it had acknowledged, perhaps in another group,
+    /// and that the store remembers this. From now on this node takes no part ([`Misfit::SetBack`]). A leader
+    /// steps down.
     pub fn handle_set_back(&mut self, now: Timestamp) {
         self.enter("handle_set_back");
         self.stop_taking_part(now);
     }
 
-    /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has another one there. The
-    /// reason is saved with the vote: after a restart, the node could otherwise help to elect a leader that lacks the entry too.
+    /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has
+    /// another one there. The reason is saved with the vote: after a restart, the node could otherwise help
+    /// to elect a leader that lacks the entry too.
     pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
         let contradicted = index < self.state.committed.next_index();
         self.stop_taking_part(now);

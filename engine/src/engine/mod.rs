@@ -45,37 +45,41 @@ use std::hash::Hash;
 use crate::log_sizes::LogSizes;
 use crate::{Command, EngineConfig, LogId, LogIdOptionExt, Node, NodeId, StoredMembership, Timestamp, Vote};
 
-/// The Raft protocol of one node. It only computes: it has no clock and no I/O, and its random numbers come from its
-/// seed.
+/// The Raft protocol of one node. It only computes: it has no clock and no I/O, and its random numbers come
+/// from its seed.
 ///
 /// Methods are of four kinds.
 ///
-/// - *Getters* ([`role`](Engine::role), [`vote`](Engine::vote), [`committed`](Engine::committed), …) change nothing.
+/// - *Getters* ([`role`](Engine::role), [`vote`](Engine::vote), [`committed`](Engine::committed), …) change
+///   nothing.
 /// - *Arrivals*, `handle_*`: messages of peers and their replies, completions of I/O, and
 ///   [`handle_deadline`](Engine::handle_deadline).
 /// - *Requests*: [`initialize`](Engine::initialize), [`propose`](Engine::propose),
-///   [`change_membership`](Engine::change_membership), [`force_membership_change`](Engine::force_membership_change),
-///   [`raise_version`](Engine::raise_version), [`raise_agreed_version`](Engine::raise_agreed_version),
+///   [`change_membership`](Engine::change_membership),
+///   [`force_membership_change`](Engine::force_membership_change), [`raise_version`](Engine::raise_version),
+///   [`raise_agreed_version`](Engine::raise_agreed_version),
 ///   [`set_token_required`](Engine::set_token_required), [`transfer_leader`](Engine::transfer_leader),
-///   [`read_index`](Engine::read_index), [`read_lease`](Engine::read_lease), [`await_applied`](Engine::await_applied),
-///   [`forget_leader`](Engine::forget_leader), [`trigger_elect`](Engine::trigger_elect),
-///   [`trigger_heartbeat`](Engine::trigger_heartbeat), [`trigger_snapshot`](Engine::trigger_snapshot).
+///   [`read_index`](Engine::read_index), [`read_lease`](Engine::read_lease),
+///   [`await_applied`](Engine::await_applied), [`forget_leader`](Engine::forget_leader),
+///   [`trigger_elect`](Engine::trigger_elect), [`trigger_heartbeat`](Engine::trigger_heartbeat),
+///   [`trigger_snapshot`](Engine::trigger_snapshot).
 /// - [`next_deadline`](Engine::next_deadline) and [`take_commands`](Engine::take_commands).
 ///
-/// A driver repeats these steps. It waits until something arrives or the next deadline comes, and reads its clock. It
-/// calls the method for what has happened. Then it carries out the commands that
-/// [`take_commands`](Engine::take_commands) returns, each lane in order ([`Command`]). There is no tick. The same calls
-/// with the same seed give the same commands. [`guide::driving`](crate::guide::driving) explains all of this.
+/// A driver repeats these steps. It waits until something arrives or the next deadline comes, and reads its
+/// clock. It calls the method for what has happened. Then it carries out the commands that
+/// [`take_commands`](Engine::take_commands) returns, each lane in order ([`Command`]). There is no tick. The
+/// same calls with the same seed give the same commands. [`guide::driving`](crate::guide::driving) explains
+/// all of this.
 ///
-/// A call that expects an answer has a token, a number that the caller chooses. The engine answers each token with
-/// exactly one [`Command::Respond`], at once or later, unless the node stops first.
+/// A call that expects an answer has a token, a number that the caller chooses. The engine answers each token
+/// with exactly one [`Command::Respond`], at once or later, unless the node stops first.
 #[derive(Clone, Debug)]
 pub struct Engine<NID: NodeId, N: Node> {
     config: EngineConfig<NID>,
     state: State<NID, N>,
     timing: Timing<NID>,
-    /// Decides when snapshots are built and how long a purge waits. Not part of `State`: whether two states are equal
-    /// must not depend on how the entries were divided into appends.
+    /// Decides when snapshots are built and how long a purge waits. Not part of `State`: whether two states
+    /// are equal must not depend on how the entries were divided into appends.
     sizes: LogSizes,
     commands: Vec<Command<NID, N>>,
     rest: rest::LeaderRest<NID>,
@@ -85,9 +89,9 @@ pub struct Engine<NID: NodeId, N: Node> {
     checker: check::Checker<NID>,
 }
 
-/// The greatest term and the greatest index. Only a damaged message or a peer that lies has a greater one. The engine
-/// refuses it, so that its sums never overflow. With a new term every nanosecond, it would take some 290 years to get
-/// here.
+/// The greatest term and the greatest index. Only a damaged message or a peer that lies has a greater one.
+/// The engine refuses it, so that its sums never overflow. With a new term every nanosecond, it would take
+/// some 290 years to get here.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// Whether a peer's vote can be from an election: these have terms from 1 to `NUMBER_MAX`.
@@ -98,7 +102,8 @@ fn is_believable<NID>(vote: &Vote<NID>) -> bool {
 /// The present role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerState {
-    /// Receives the log and does not vote, because it is in no voter set. Also a node that is not in a cluster yet.
+    /// Receives the log and does not vote, because it is in no voter set. Also a node that is not in a
+    /// cluster yet.
     Learner,
     /// A voter that follows a leader, or waits for one.
     Follower,
@@ -122,8 +127,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether this node leads. This is faster than [`role`](Engine::role), which also finds out whether a follower
-    /// votes.
+    /// Whether this node leads. This is faster than [`role`](Engine::role), which also finds out whether a
+    /// follower votes.
     pub fn is_leader(&self) -> bool {
         matches!(self.state.role, Role::Leader(_))
     }
@@ -187,8 +192,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.snapshot
     }
 
-    /// The size of the log in bytes, about. It is exact until a truncation or a purge divides a group of entries of
-    /// which only the total size is known. The entries that a restart has found are such a group.
+    /// The size of the log in bytes, about. It is exact until a truncation or a purge divides a group of
+    /// entries of which only the total size is known. The entries that a restart has found are such a group.
     pub fn log_bytes(&self) -> u64 {
         self.sizes.weight(0..u64::MAX)
     }
@@ -203,8 +208,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.log.get(index)
     }
 
-    /// What this leader knows of each follower: the last entry that is durable there, and whether it answers. Empty if
-    /// this node does not lead.
+    /// What this leader knows of each follower: the last entry that is durable there, and whether it answers.
+    /// Empty if this node does not lead.
     pub fn followers(&self) -> impl Iterator<Item = (NID, Option<LogId<NID>>, bool)> {
         let followers = match &self.state.role {
             Role::Leader(leader) => Some(&leader.followers),
@@ -213,17 +218,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         followers.into_iter().flatten().map(|(id, follower)| (*id, follower.matched, follower.reachable))
     }
 
-    /// The protocol's state without clocks, deadlines and random numbers. The exhaustive search compares and hashes it;
-    /// it lets any deadline come at any time.
+    /// The protocol's state without clocks, deadlines and random numbers. The exhaustive search compares and
+    /// hashes it; it lets any deadline come at any time.
     ///
-    /// Numbers of which only the order matters are made comparable: log writes are counted from the last durable one,
-    /// and the position of a node that does not lead is left out, because its next positions will go to other
-    /// replication tasks. Engines with equal states behave alike from then on.
+    /// Numbers of which only the order matters are made comparable: log writes are counted from the last
+    /// durable one, and the position of a node that does not lead is left out, because its next positions
+    /// will go to other replication tasks. Engines with equal states behave alike from then on.
     pub fn protocol_state(&self) -> impl Clone + Eq + Hash + Debug + use<NID, N> {
         self.state.renumbered()
     }
 
-    /// When to call [`handle_deadline`](Engine::handle_deadline) next; `None` if the engine waits for no deadline.
+    /// When to call [`handle_deadline`](Engine::handle_deadline) next; `None` if the engine waits for no
+    /// deadline.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let of_role =
             if self.is_leader() { self.timing.leader.next_deadline() } else { self.timing.election };
@@ -242,8 +248,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         !self.commands.is_empty()
     }
 
-    /// As [`take_commands`](Engine::take_commands), but puts the commands into a given vector, so that its memory is
-    /// used again.
+    /// As [`take_commands`](Engine::take_commands), but puts the commands into a given vector, so that its
+    /// memory is used again.
     ///
     /// # Panics
     /// If `commands` is not empty.
@@ -273,10 +279,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.sizes.shrink();
     }
 
-    /// Does what is due at `now`, and nothing if no deadline has come. A leader sends a heartbeat, or steps down if no
-    /// quorum answers; it also ends transfers, questions to voters and replication to removed nodes that took too long, and
-    /// orders the entries that [spare followers](Engine::replicates_to_all) lack.
-    /// A voter that does not lead begins a pre-vote or a campaign. Any node may order a snapshot.
+    /// Does what is due at `now`, and nothing if no deadline has come. A leader sends a heartbeat, or steps
+    /// down if no quorum answers; it also ends transfers, questions to voters and replication to removed
+    /// nodes that took too long, and orders the entries that [spare followers](Engine::replicates_to_all)
+    /// lack. A voter that does not lead begins a pre-vote or a campaign. Any node may order a snapshot.
     pub fn handle_deadline(&mut self, now: Timestamp) {
         self.enter("handle_deadline");
         self.begin_or_end_rest(now);
@@ -320,12 +326,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         );
     }
 
-    /// The entry that admitted this node's store to the cluster, according to its own log; `None` if this node is not a
-    /// member.
+    /// The entry that admitted this node's store to the cluster, according to its own log; `None` if this
+    /// node is not a member.
     ///
-    /// If only an uncommitted membership excludes this node, it is still a member, and may have to lead. Its messages
-    /// must then state this entry: a follower whose log names an earlier store of this node would otherwise refuse
-    /// them.
+    /// If only an uncommitted membership excludes this node, it is still a member, and may have to lead. Its
+    /// messages must then state this entry: a follower whose log names an earlier store of this node would
+    /// otherwise refuse them.
     pub fn admitted(&self) -> Option<LogId<NID>> {
         let me = &self.config.replica;
         let known = self.state.memberships.iter().rev().find(|stored| stored.membership.knows(me))?;
@@ -336,10 +342,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.config.replica.node_id
     }
 
-    /// Whether this node may campaign. It must be a voter, with the store that it runs on, in one of the memberships
-    /// that it knows: in the one in force, or in an earlier one that a truncation can put in force again. If only an
-    /// uncommitted membership excludes a voter, the cluster may need its log (thesis 4.2.2). A node that was removed or
-    /// whose log was set back may not campaign.
+    /// Whether this node may campaign. It must be a voter, with the store that it runs on, in one of the
+    /// memberships that it knows: in the one in force, or in an earlier one that a truncation can put in
+    /// force again. If only an uncommitted membership excludes a voter, the cluster may need its log (thesis
+    /// 4.2.2). A node that was removed or whose log was set back may not campaign.
     fn is_voter(&self) -> bool {
         let votes = |stored: &StoredMembership<NID, N>| {
             stored.membership.is_voter(&self.id()) && stored.membership.knows(&self.config.replica)
@@ -352,9 +358,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         matches!(self.membership().membership.voters(), [voters] if voters.len() == 1 && voters.contains(&self.id()))
     }
 
-    /// Whether this node knows that it was removed from its cluster. Either the committed membership does not name it
-    /// with its store, though an earlier one did, or a member has told it. A new node that has not yet received the
-    /// membership which admits it was not removed.
+    /// Whether this node knows that it was removed from its cluster. Either the committed membership does not
+    /// name it with its store, though an earlier one did, or a member has told it. A new node that has not
+    /// yet received the membership which admits it was not removed.
     pub fn is_removed(&self) -> bool {
         let stored = self.membership();
         let excludes = self.state.was_member
@@ -364,8 +370,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.removed || excludes
     }
 
-    /// Updates the election deadline after the membership may have changed: every voter that does not lead has one, and
-    /// no other node.
+    /// Updates the election deadline after the membership may have changed: every voter that does not lead
+    /// has one, and no other node.
     fn settle_election_deadline(&mut self, now: Timestamp) {
         if !self.is_voter() {
             self.timing.election = None;

@@ -1,5 +1,5 @@
-//! Linearizable reads with ReadIndex (thesis 6.4), based on positions. One round of confirmation serves all reads that
-//! wait, on this node and on followers.
+//! Linearizable reads with ReadIndex (thesis 6.4), based on positions. One round of confirmation serves all
+//! reads that wait, on this node and on followers.
 
 use super::Engine;
 use super::state::{ConfirmedRead, Readers, Role, WaitingRead};
@@ -9,12 +9,12 @@ use crate::{
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Begins a linearizable read for each token. Answers [`Reply::Read`] when a quorum has confirmed that this node
-    /// still led when the read came, and this node has applied everything that was committed then.
+    /// Begins a linearizable read for each token. Answers [`Reply::Read`] when a quorum has confirmed that
+    /// this node still led when the read came, and this node has applied everything that was committed then.
     ///
-    /// The engine draws a new position for the reads. An answer to any message with this position or a later one
-    /// confirms it. A read also waits for this leadership's first entry, because before that, a new leader does not
-    /// know what is committed.
+    /// The engine draws a new position for the reads. An answer to any message with this position or a later
+    /// one confirms it. A read also waits for this leadership's first entry, because before that, a new
+    /// leader does not know what is committed.
     pub fn read_index(&mut self, now: Timestamp, tokens: Vec<u64>) {
         self.enter("read_index");
         self.note_use();
@@ -28,12 +28,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// A follower asks for the read index: the entry that it must have applied before it serves a linearizable read.
-    /// Answers [`Reply::ReadIndex`] when a quorum has confirmed that this node led when the request came. The answer
-    /// does not wait until this node has applied the entry. The entry is committed, so the follower will get it.
+    /// A follower asks for the read index: the entry that it must have applied before it serves a
+    /// linearizable read. Answers [`Reply::ReadIndex`] when a quorum has confirmed that this node led when
+    /// the request came. The answer does not wait until this node has applied the entry. The entry is
+    /// committed, so the follower will get it.
     ///
-    /// The request counts as one of the reads that may wait. The sender is not checked, because the answer has no
-    /// effect on this node.
+    /// The request counts as one of the reads that may wait. The sender is not checked, because the answer
+    /// has no effect on this node.
     pub fn handle_read_index(&mut self, now: Timestamp, token: u64, _request: ReadIndexRequest<NID>) {
         self.enter("handle_read_index");
         let refused = if !matches!(self.state.role, Role::Leader(_)) {
@@ -49,12 +50,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Begins reads that wait until this node has applied `log_id`, whatever its role is. A leader has named this entry
-    /// in a [`ReadIndexReply`]. Answers [`Reply::Read`] for each token.
+    /// Begins reads that wait until this node has applied `log_id`, whatever its role is. A leader has named
+    /// this entry in a [`ReadIndexReply`]. Answers [`Reply::Read`] for each token.
     ///
-    /// The entry is committed, so every later leader has it, and a change of leadership does not matter. If this node
-    /// is far behind or was removed, the wait may be long: the callers need a deadline of their own. If this node has
-    /// applied another entry at this index, the answer is a refusal.
+    /// The entry is committed, so every later leader has it, and a change of leadership does not matter. If
+    /// this node is far behind or was removed, the wait may be long: the callers need a deadline of their
+    /// own. If this node has applied another entry at this index, the answer is a refusal.
     pub fn await_applied(&mut self, tokens: Vec<u64>, log_id: LogId<NID>) {
         self.enter("await_applied");
         let tokens = self.admit_reads(tokens);
@@ -81,7 +82,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         tokens
     }
 
-    /// Draws a position, and lets `readers` wait until a quorum has confirmed it. This node must be the leader.
+    /// Draws a position, and lets `readers` wait until a quorum has confirmed it. This node must be the
+    /// leader.
     pub(super) fn wait_for_quorum(&mut self, now: Timestamp, readers: Readers<NID>) {
         let position = self.draw_position(now);
         let committed = self.state.committed;

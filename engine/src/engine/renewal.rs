@@ -1,12 +1,13 @@
 //! A leader continues in a later term if a follower cannot follow it in the present one.
 //!
-//! A node that failed elections while others led has a greater vote than the leader. It does not follow a leader with a
-//! lesser vote, so this leadership has to end. Of all nodes, only the leader knows of that vote. If another node
-//! campaigned, its term would not be greater than that vote's term, and its leadership would have to end for the same
-//! reason.
+//! A node that failed elections while others led has a greater vote than the leader. It does not follow a
+//! leader with a lesser vote, so this leadership has to end. Of all nodes, only the leader knows of that
+//! vote. If another node campaigned, its term would not be greater than that vote's term, and its leadership
+//! would have to end for the same reason.
 //!
-//! So the leader campaigns itself, if a quorum has promised to grant no votes to other nodes: then no other node can be
-//! elected now. Its requests name the vote under which it led. This releases the followers from their promises to it.
+//! So the leader campaigns itself, if a quorum has promised to grant no votes to other nodes: then no other
+//! node can be elected now. Its requests name the vote under which it led. This releases the followers from
+//! their promises to it.
 
 use super::Engine;
 use super::state::Role;
@@ -26,8 +27,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.renew_leadership(now);
     }
 
-    /// Ends the leadership if a follower has a greater vote. Then campaigns in a later term than that vote's, if the
-    /// followers' promises exclude another leader and no transfer of leadership is under way.
+    /// Ends the leadership if a follower has a greater vote. Then campaigns in a later term than that vote's,
+    /// if the followers' promises exclude another leader and no transfer of leadership is under way.
     ///
     /// A leader that was just elected has no promises yet. It waits until its first entry is committed.
     pub(super) fn renew_leadership(&mut self, now: Timestamp) {

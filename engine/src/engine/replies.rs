@@ -1,5 +1,5 @@
-//! Answers to calls and to the requests of peers. One that claims that something is durable waits here for that write, and
-//! becomes a refusal if another vote comes into force first.
+//! Answers to calls and to the requests of peers. One that claims that something is durable waits here for
+//! that write, and becomes a refusal if another vote comes into force first.
 
 use std::time::Duration;
 
@@ -45,8 +45,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when the vote has changed. Refuses the requests whose answers still wait under the earlier vote, because
-    /// this node no longer follows that vote.
+    /// Called when the vote has changed. Refuses the requests whose answers still wait under the earlier
+    /// vote, because this node no longer follows that vote.
     pub(super) fn withdraw_replies(&mut self) {
         let vote = self.state.vote;
         for waiting in std::mem::take(&mut self.state.waiting_replies) {
@@ -72,7 +72,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.send_heartbeat_reply(token, position, holds.then_some(promised));
             }
             WaitingKind::Append { position, matched, promised } => {
-                // A leader never replaces entries that it has sent. If they are no longer in the log, a peer has lied.
+                // A leader never replaces entries that it has sent. If they are no longer in the log, a peer
+                // has lied.
                 let intact = matched.is_none_or(|matched| self.matches(&matched));
                 let damaged = self.lacking().is_some_and(|first| first < matched.next_index());
                 let result = match (holds, intact) {

@@ -1,15 +1,17 @@
-//! Rest: an idle leader sends heartbeats seldom, and its followers do not campaign meanwhile. So a node can have thousands of
-//! idle groups.
+//! Rest: an idle leader sends heartbeats seldom, and its followers do not campaign meanwhile. So a node can
+//! have thousands of idle groups.
 //!
-//! The leader asks for it with a heartbeat, after it has had nothing to do for some time. A follower agrees if its log is that of
-//! the leader, durable and committed. Then it waits for the stated time before it campaigns, and refuses its vote to all but the
-//! leader's own node. When enough followers have agreed, the next heartbeat comes only after half of this time. It asks again.
+//! The leader asks for it with a heartbeat, after it has had nothing to do for some time. A follower agrees
+//! if its log is that of the leader, durable and committed. Then it waits for the stated time before it
+//! campaigns, and refuses its vote to all but the leader's own node. When enough followers have agreed, the
+//! next heartbeat comes only after half of this time. It asks again.
 //!
-//! **Rest only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It can only delay an
-//! election. These things end it:
+//! **Rest only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It
+//! can only delay an election. These things end it:
 //!
-//! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then sends a heartbeat at
-//!   once, and the usual ones afterwards. If it [rests early](Engine::rest_early), it sends new entries without this heartbeat.
+//! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then
+//!   sends a heartbeat at once, and the usual ones afterwards. If it [rests early](Engine::rest_early), it
+//!   sends new entries without this heartbeat.
 //! - A follower gets any message of a leader that does not ask for rest, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.
@@ -27,11 +29,12 @@ use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteReques
 
 /// The longest rest that a follower agrees to.
 const LONGEST: Duration = Duration::from_secs(600);
-/// How long a used leader is idle before it asks for rest, in longest election timeouts. A leader that was not used
-/// asks at once.
+/// How long a used leader is idle before it asks for rest, in longest election timeouts. A leader that was
+/// not used asks at once.
 const IDLE_TIMEOUTS: u32 = 3;
 
-/// What a leader remembers of its rest. It belongs to the timing: whether a leader rests changes only when it sends heartbeats.
+/// What a leader remembers of its rest. It belongs to the timing: whether a leader rests changes only when it
+/// sends heartbeats.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderRest<NID> {
     /// For how long followers are asked to rest; `None`: never.
@@ -80,23 +83,26 @@ impl<NID> LeaderRest<NID> {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Lets this node, when it leads and has nothing to do, ask its followers to rest for `time`, which must be longer than the
-    /// longest election timeout. `None`, the default: it sends its heartbeats always at the same interval.
+    /// Lets this node, when it leads and has nothing to do, ask its followers to rest for `time`, which must
+    /// be longer than the longest election timeout. `None`, the default: it sends its heartbeats always at
+    /// the same interval.
     pub fn allow_rest(&mut self, time: Option<Duration>) {
         self.enter("allow_rest");
         self.rest.time = time.filter(|time| *time > self.config.election_timeout_max);
     }
 
-    /// Sets whether a leader asks for rest after one idle heartbeat interval, instead of three election timeouts. This saves
-    /// heartbeats on a node with many groups that are used now and then. But followers that rest notice a failed leader later.
-    /// Such a leader also sends no extra heartbeat with a proposal that ends its rest.
+    /// Sets whether a leader asks for rest after one idle heartbeat interval, instead of three election
+    /// timeouts. This saves heartbeats on a node with many groups that are used now and then. But followers
+    /// that rest notice a failed leader later. Such a leader also sends no extra heartbeat with a proposal
+    /// that ends its rest.
     pub fn rest_early(&mut self, early: bool) {
         self.enter("rest_early");
         self.rest.early = early;
     }
 
-    /// The promise that heartbeats ask for now. It may ask for rest: see [`allow_rest`](Self::allow_rest). Drivers that have a
-    /// [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat that the engine orders.
+    /// The promise that heartbeats ask for now. It may ask for rest: see [`allow_rest`](Self::allow_rest).
+    /// Drivers that have a [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat
+    /// that the engine orders.
     pub fn heartbeat_promise(&self) -> Duration {
         match (self.rest.asked, self.rest.time) {
             (Some(_), Some(time)) => Promise::WithRest(time).encode(),
@@ -109,10 +115,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.rest.resting
     }
 
-    /// Whether nothing happens here before the next deadline, unless a message comes. This node follows and rests, or it waits for
-    /// its first leader. Or it leads and sends heartbeats seldom, and every follower that answers has the whole log. Then a driver may
-    /// end its replication tasks, and start them again before it calls the engine next: see [`replications`](Self::replications). It
-    /// should first give them the time to reach [followers](Self::followers) that did not answer.
+    /// Whether nothing happens here before the next deadline, unless a message comes. This node follows and
+    /// rests, or it waits for its first leader. Or it leads and sends heartbeats seldom, and every follower
+    /// that answers has the whole log. Then a driver may end its replication tasks, and start them again
+    /// before it calls the engine next: see [`replications`](Self::replications). It should first give them
+    /// the time to reach [followers](Self::followers) that did not answer.
     pub fn is_at_rest(&self) -> bool {
         match &self.state.role {
             Role::Leader(_) => self.rest.resting && self.has_nothing_to_do(),
@@ -123,8 +130,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The leader of this node may have failed, as far as the caller knows, for example because its process does not answer. If
-    /// this node rests, it now waits only the usual time before it campaigns. Returns whether it rested.
+    /// The leader of this node may have failed, as far as the caller knows, for example because its process
+    /// does not answer. If this node rests, it now waits only the usual time before it campaigns. Returns
+    /// whether it rested.
     pub fn doubt_leader(&mut self, now: Timestamp) -> bool {
         self.enter("doubt_leader");
         let rested = std::mem::take(&mut self.state.rests);
@@ -135,8 +143,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         rested
     }
 
-    /// A follower's part: agrees to rest if it is `asked` to and has exactly the leader's log, which is committed. Returns the answer,
-    /// with the time that it has `promised`.
+    /// A follower's part: agrees to rest if it is `asked` to and has exactly the leader's log, which is
+    /// committed. Returns the answer, with the time that it has `promised`.
     pub(super) fn consider_rest(
         &mut self,
         now: Timestamp,
@@ -162,16 +170,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         Promise::WithRest(promised)
     }
 
-    /// Whether this node refuses its vote because it rests under another leader. That leader's own node may campaign: it does so
-    /// after a restart.
+    /// Whether this node refuses its vote because it rests under another leader. That leader's own node may
+    /// campaign: it does so after a restart.
     pub(super) fn refuses_at_rest(&mut self, now: Timestamp, request: &VoteRequest<NID>) -> bool {
         self.state.rests &= now < self.timing.rest_end;
         let ordered = request.deposes == Some(self.state.vote);
         self.state.rests && request.from.node_id != self.state.vote.node_id && !ordered
     }
 
-    /// A caller uses this leader. Its idle time begins again now, because the work may be done before the next heartbeat looks
-    /// for it. A rest that has begun ends only if there is something to send: see `begin_or_end_rest`.
+    /// A caller uses this leader. Its idle time begins again now, because the work may be done before the
+    /// next heartbeat looks for it. A rest that has begun ends only if there is something to send: see
+    /// `begin_or_end_rest`.
     pub(super) fn note_use(&mut self) {
         self.rest.used = true;
         if self.rest.asked.is_some() {
@@ -198,9 +207,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_awake(Timestamp::ZERO);
     }
 
-    /// Makes the next heartbeat due at once in two cases. A resting leader has work again. Or an unused leader has
-    /// become idle, and can ask for rest: after a start, a node has thousands of such groups, and they take more memory
-    /// while they are awake.
+    /// Makes the next heartbeat due at once in two cases. A resting leader has work again. Or an unused
+    /// leader has become idle, and can ask for rest: after a start, a node has thousands of such groups, and
+    /// they take more memory while they are awake.
     pub(super) fn begin_or_end_rest(&mut self, now: Timestamp) {
         if self.rest.resting {
             if !self.has_nothing_to_do() {
@@ -229,15 +238,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a heartbeat is due. If the leader has rested until now, its followers are asked again, and what they answered
-    /// before is too old to count against this leader.
+    /// Called when a heartbeat is due. If the leader has rested until now, its followers are asked again, and
+    /// what they answered before is too old to count against this leader.
     pub(super) fn rest_is_over(&mut self, now: Timestamp) {
         if std::mem::take(&mut self.rest.resting) {
             (self.rest.awake_since, self.rest.asked) = (now, None);
         }
     }
 
-    /// Called before each regular heartbeat: decides whether it asks for rest. `position` is the one that it will carry.
+    /// Called before each regular heartbeat: decides whether it asks for rest. `position` is the one that it
+    /// will carry.
     pub(super) fn ask_for_rest_if_idle(&mut self, now: Timestamp, position: u64) {
         if self.rest.time.is_none() {
             return;
@@ -271,7 +281,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Whether a quorum rests, and all others that answer. One that does not answer campaigns when it is back, and is answered.
+    /// Whether a quorum rests, and all others that answer. One that does not answer campaigns when it is
+    /// back, and is answered.
     fn enough_rest(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         let agreed = &self.rest.agreed;
@@ -280,8 +291,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         others && quorum::vote_result(voters, |id| Some(*id == me || agreed.contains(id))) == VoteResult::Won
     }
 
-    /// Whether this leader has nothing to do: nothing waits, nothing is under way, and every follower that answers has the whole
-    /// log.
+    /// Whether this leader has nothing to do: nothing waits, nothing is under way, and every follower that
+    /// answers has the whole log.
     fn has_nothing_to_do(&self) -> bool {
         let state = &self.state;
         let Role::Leader(leader) = &state.role else { return false };

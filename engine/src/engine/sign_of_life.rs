@@ -1,10 +1,10 @@
 //! A sign of life from the voters before they change.
 //!
-//! During a change of voters, and after it, other nodes decide than before. If no majority of them runs, nothing more
-//! is committed, and so the change cannot be undone either. Example: one of three nodes is dead, and an operator
-//! removes the other follower by mistake. So the leader asks the voters first, in the same way as for a linearizable
-//! read: it draws a position, and proposes the change when a majority of each voter set has confirmed it. Learners that
-//! are to become voters confirm positions too.
+//! During a change of voters, and after it, other nodes decide than before. If no majority of them runs,
+//! nothing more is committed, and so the change cannot be undone either. Example: one of three nodes is dead,
+//! and an operator removes the other follower by mistake. So the leader asks the voters first, in the same
+//! way as for a linearizable read: it draws a position, and proposes the change when a majority of each voter
+//! set has confirmed it. Learners that are to become voters confirm positions too.
 //!
 //! This protects against mistakes, not against failures: a voter can still stop right after its answer.
 
@@ -15,8 +15,8 @@ use super::state::{AskedChange, Leader, Role};
 use crate::{ChangePrecondition, ChangeRefused, MembershipChange, Node, NodeId, Reply, Timestamp, quorum};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Asks `voters` for a sign of life: the voter sets that `change` puts in force. This node must be the leader. If
-    /// `token` is set, a caller wants the change; its question replaces one for a promotion.
+    /// Asks `voters` for a sign of life: the voter sets that `change` puts in force. This node must be the
+    /// leader. If `token` is set, a caller wants the change; its question replaces one for a promotion.
     pub(super) fn ask_voters(
         &mut self,
         now: Timestamp,
@@ -33,8 +33,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Begins the change whose voters were asked, if enough of them have answered. Checks all its other conditions
-    /// again: entries may have been written since the question, and a transfer of leadership may have begun.
+    /// Begins the change whose voters were asked, if enough of them have answered. Checks all its other
+    /// conditions again: entries may have been written since the question, and a transfer of leadership may
+    /// have begun.
     pub(super) fn begin_answered_change(&mut self, now: Timestamp) {
         let me = self.id();
         let Role::Leader(leader) = &self.state.role else { return };
@@ -52,9 +53,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Refuses the change whose voters did not answer in time. If there is no majority of the present voters either,
-    /// another node may lead by now. Then the caller continues to wait, as readers do, until the present voters answer
-    /// or this node steps down.
+    /// Refuses the change whose voters did not answer in time. If there is no majority of the present voters
+    /// either, another node may lead by now. Then the caller continues to wait, as readers do, until the
+    /// present voters answer or this node steps down.
     pub(super) fn expire_question(&mut self, now: Timestamp) {
         if self.timing.leader.asked.is_none_or(|deadline| now < deadline) {
             return;
@@ -84,8 +85,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 }
 
-/// The voters that have not confirmed `position`, from each voter set without a majority that has. The leader `me`
-/// counts as confirmed where it is a voter.
+/// The voters that have not confirmed `position`, from each voter set without a majority that has. The leader
+/// `me` counts as confirmed where it is a voter.
 fn silent_voters<NID: NodeId, N: Node>(
     voters: &[BTreeSet<NID>],
     position: u64,

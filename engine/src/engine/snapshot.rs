@@ -1,5 +1,5 @@
-//! Snapshots and purges: when to build a snapshot, which entries may then be purged, and the installation of a leader's
-//! snapshot.
+//! Snapshots and purges: when to build a snapshot, which entries may then be purged, and the installation of
+//! a leader's snapshot.
 
 use std::ops::Range;
 
@@ -25,22 +25,22 @@ fn is_sound<NID: NodeId, N: Node>(meta: &SnapshotMeta<NID, N>, last: &LogId<NID>
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Orders a snapshot of what is applied, unless one is being built or nothing was applied since the last one.
-    /// Returns whether it was ordered.
+    /// Orders a snapshot of what is applied, unless one is being built or nothing was applied since the last
+    /// one. Returns whether it was ordered.
     pub fn trigger_snapshot(&mut self) -> bool {
         self.enter("trigger_snapshot");
         self.order_snapshot()
     }
 
-    /// Orders a snapshot although nothing was applied since the last one, because that one is damaged. Returns whether it was
-    /// ordered.
+    /// Orders a snapshot although nothing was applied since the last one, because that one is damaged.
+    /// Returns whether it was ordered.
     pub fn replace_snapshot(&mut self) -> bool {
         self.enter("replace_snapshot");
         self.state.applied.is_some() && self.build_snapshot()
     }
 
-    /// Purges the entries that the snapshot covers, also those that would be kept behind it. A leader still keeps what its
-    /// followers need. Returns whether a purge was ordered.
+    /// Purges the entries that the snapshot covers, also those that would be kept behind it. A leader still
+    /// keeps what its followers need. Returns whether a purge was ordered.
     pub fn trigger_purge(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_purge");
         let Range { start, end: covered } = self.covered();
@@ -67,8 +67,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         true
     }
 
-    /// The snapshot that was ordered last is durable, and covers everything up to `last_log_id`. `None`: it failed, and
-    /// the snapshot before it remains.
+    /// The snapshot that was ordered last is durable, and covers everything up to `last_log_id`. `None`: it
+    /// failed, and the snapshot before it remains.
     pub fn handle_snapshot_built(&mut self, now: Timestamp, last_log_id: Option<LogId<NID>>) {
         self.enter("handle_snapshot_built");
         self.state.building_snapshot = false;
@@ -81,7 +81,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.consider_purge(now);
     }
 
-    /// Orders a snapshot if enough entries were applied since the last one, or since the last attempt that failed.
+    /// Orders a snapshot if enough entries were applied since the last one, or since the last attempt that
+    /// failed.
     pub(super) fn consider_snapshot(&mut self) {
         let begun = self.state.snapshot.next_index().max(self.state.snapshot_failed_at);
         let end = self.state.applied.next_index();
@@ -96,7 +97,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Sets the deadline of the next snapshot, if it has none yet and entries were applied since the last one.
+    /// Sets the deadline of the next snapshot, if it has none yet and entries were applied since the last
+    /// one.
     pub(super) fn arm_snapshot(&mut self, now: Timestamp) {
         let Some(interval) = self.config.snapshot_interval else { return };
         if self.state.applied > self.state.snapshot && !self.state.building_snapshot {
@@ -116,9 +118,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Orders the purge of entries that the durable snapshot covers and that are applied. The newest of them stay, and
-    /// so do those that followers still need. Entries are purged in groups of at least an eighth of the number that
-    /// stays, so that not every applied entry causes a purge.
+    /// Orders the purge of entries that the durable snapshot covers and that are applied. The newest of them
+    /// stay, and so do those that followers still need. Entries are purged in groups of at least an eighth of
+    /// the number that stays, so that not every applied entry causes a purge.
     pub(super) fn consider_purge(&mut self, now: Timestamp) {
         let Range { start: begin, end: covered } = self.covered();
         let bite = (self.config.snapshot_keep_entries / 8).max(1);
@@ -151,15 +153,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.purge(upto);
     }
 
-    /// Up to which index the entries before `end` may be purged, because no follower needs them. The log keeps nothing
-    /// for a follower that needs more than `purge_pin_bytes` or has not answered for `purge_pin_absence`: it gets the
-    /// snapshot instead.
+    /// Up to which index the entries before `end` may be purged, because no follower needs them. The log
+    /// keeps nothing for a follower that needs more than `purge_pin_bytes` or has not answered for
+    /// `purge_pin_absence`: it gets the snapshot instead.
     fn pinned(&self, now: Timestamp, end: u64) -> u64 {
         let Role::Leader(leader) = &self.state.role else { return end };
         let led = now.since(self.timing.leader.began);
         let pins = leader.followers.iter().filter(|(id, follower)| {
-            // A new leader does not know yet what its followers need, so it purges nothing at first. Most likely, none
-            // of them needs much.
+            // A new leader does not know yet what its followers need, so it purges nothing at first. Most
+            // likely, none of them needs much.
             if follower.needed == 0 && led < self.config.election_timeout_max {
                 return true;
             }
@@ -179,10 +181,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Handles a leader's snapshot that was received completely and is durable. Answers
-    /// [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed, or at once if it is refused: because the
-    /// leader's vote is old, because its description is not valid or contradicts committed entries, or because another
-    /// snapshot is being installed (`Busy`). A snapshot that covers nothing new is not installed, and the answer is a
-    /// match.
+    /// [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed, or at once if it is refused: because
+    /// the leader's vote is old, because its description is not valid or contradicts committed entries, or
+    /// because another snapshot is being installed (`Busy`). A snapshot that covers nothing new is not
+    /// installed, and the answer is a match.
     pub fn handle_install_snapshot(&mut self, now: Timestamp, token: u64, header: SnapshotHeader<NID, N>) {
         self.enter("handle_install_snapshot");
         let position = header.position;
@@ -201,7 +203,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
         if self.is_of_another_history(&last) {
-            // Otherwise a later snapshot of this leader, which reaches further, would replace the log and the state.
+            // Otherwise a later snapshot of this leader, which reaches further, would replace the log and the
+            // state.
             self.disagree_at(now, last.index.min(self.state.committed.next_index() - 1));
         }
         if self.contradicts_commit(&header.meta) {
@@ -222,13 +225,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.installing = Some(Box::new(Installing { meta, token, position, vote }));
     }
 
-    /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry that is
-    /// [damaged](Self::handle_damage) here. It was received completely and is durable. No leader is needed, so a majority that
-    /// has all data can elect one afterwards.
+    /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry
+    /// that is [damaged](Self::handle_damage) here. It was received completely and is durable. No leader is
+    /// needed, so a majority that has all data can elect one afterwards.
     ///
-    /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this node leads, takes
-    /// no part or installs another one, if it covers no damaged entry that is still to be applied, or if it contradicts
-    /// committed entries.
+    /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this
+    /// node leads, takes no part or installs another one, if it covers no damaged entry that is still to be
+    /// applied, or if it contradicts committed entries.
     pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
         self.enter("handle_fetched_snapshot");
         let replaces_damage = |last: LogId<NID>| {
@@ -245,8 +248,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::InstallSnapshot { meta });
     }
 
-    /// Whether a snapshot contradicts what is committed here. Every leader's log has all committed entries (paper,
-    /// 5.4.3). So such a snapshot is damaged, from another cluster, or sent by a peer that lies.
+    /// Whether a snapshot contradicts what is committed here. Every leader's log has all committed entries
+    /// (paper, 5.4.3). So such a snapshot is damaged, from another cluster, or sent by a peer that lies.
     fn contradicts_commit(&self, meta: &SnapshotMeta<NID, N>) -> bool {
         let (Some(last), Some(committed)) = (meta.last_log_id, self.state.committed) else { return false };
         if self.is_of_another_history(&last) {
@@ -255,8 +258,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if last.index <= committed.index {
             return false;
         }
-        // The snapshot covers all that is committed here. So its membership must be the last committed one that is
-        // known here, or a later one.
+        // The snapshot covers all that is committed here. So its membership must be the last committed one
+        // that is known here, or a later one.
         let known = self.state.memberships.iter().rfind(|stored| stored.log_id <= Some(committed));
         let stated = &meta.membership;
         known.is_some_and(|known| {
@@ -272,8 +275,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         })
     }
 
-    /// The driver reports the end of an installation. `true`: the snapshot is durable, is the current one, and the
-    /// state machine has its state. `false`: the installation failed, and nothing has changed.
+    /// The driver reports the end of an installation. `true`: the snapshot is durable, is the current one,
+    /// and the state machine has its state. `false`: the installation failed, and nothing has changed.
     pub fn handle_snapshot_installed(&mut self, installed: bool) {
         self.enter("handle_snapshot_installed");
         let Some(installing) = self.state.installing.take() else { return };
@@ -323,14 +326,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.purge(last);
     }
 
-    /// Puts the snapshot's membership in place of all that were stated up to the snapshot's last entry. Later ones stay
-    /// if the log still has their entries.
+    /// Puts the snapshot's membership in place of all that were stated up to the snapshot's last entry. Later
+    /// ones stay if the log still has their entries.
     pub(super) fn take_snapshot_membership(&mut self, stored: &StoredMembership<NID, N>) {
         let covered = self.state.snapshot;
         let held = self.state.log.last();
         let mut memberships = vec![stored.clone()];
-        // The snapshot's membership is never later than its last entry. If the log was dropped, it ends with that
-        // entry.
+        // The snapshot's membership is never later than its last entry. If the log was dropped, it ends with
+        // that entry.
         memberships.extend(
             std::mem::take(&mut self.state.memberships)
                 .into_iter()

@@ -1,10 +1,13 @@
-//! Spare followers: a busy leader sends each batch at once to as many followers as a quorum needs. The others get several batches in one
-//! append, a little later. This saves messages, wake-ups and syncs, and is known as thrifty replication.
+//! Spare followers: a busy leader sends each batch at once to as many followers as a quorum needs. The others
+//! get several batches in one append, a little later. This saves messages, wake-ups and syncs, and is known
+//! as thrifty replication.
 //!
-//! **It only delays messages,** as any network may. So no rule of the protocol depends on it, and its state belongs to the timing.
+//! **It only delays messages,** as any network may. So no rule of the protocol depends on it, and its state
+//! belongs to the timing.
 //!
-//! The *needed* followers are those whose answers made the last commit. Whenever a batch goes to all followers, a faster one can take
-//! their place. If a needed follower stalls, a write waits for at most [`LONGEST_WAIT`] before the spare ones get it too.
+//! The *needed* followers are those whose answers made the last commit. Whenever a batch goes to all
+//! followers, a faster one can take their place. If a needed follower stalls, a write waits for at most
+//! [`LONGEST_WAIT`] before the spare ones get it too.
 
 use std::time::Duration;
 
@@ -24,7 +27,8 @@ const FULL_APPEND_BYTES: u64 = 128 << 10;
 pub(crate) struct SpareFollowers<NID> {
     /// The followers that are a quorum together with the leader. While this is empty, no follower is spare.
     needed: SmallVec<[NID; 2]>,
-    /// When all followers were last told the end of the log. `None` if they must be told at the next opportunity.
+    /// When all followers were last told the end of the log. `None` if they must be told at the next
+    /// opportunity.
     told_at: Option<Timestamp>,
     /// The size of the proposals since then.
     bytes: u64,
@@ -63,12 +67,14 @@ impl<NID> SpareFollowers<NID> {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] now. Returns true if all followers do, and false if the
-    /// [spare](Self::is_spare) ones do not. A driver that never calls this sends all entries to all followers at once.
+    /// Decides who gets the entries of a [`Command::ReplicateInputEntries`] now. Returns true if all
+    /// followers do, and false if the [spare](Self::is_spare) ones do not. A driver that never calls this
+    /// sends all entries to all followers at once.
     ///
-    /// A batch goes to all followers if half of `lag` has passed since the last one that did. So a leader with few writes leaves nobody
-    /// out. If followers were left out and no such batch comes, the engine orders `ReplicateInputEntries` again when the whole `lag` has
-    /// passed. If their missing entries are not committed after 5 ms, it does so then. Pass zero if all followers get a message anyway.
+    /// A batch goes to all followers if half of `lag` has passed since the last one that did. So a leader
+    /// with few writes leaves nobody out. If followers were left out and no such batch comes, the engine
+    /// orders `ReplicateInputEntries` again when the whole `lag` has passed. If their missing entries are not
+    /// committed after 5 ms, it does so then. Pass zero if all followers get a message anyway.
     pub fn replicates_to_all(&mut self, now: Timestamp, lag: Duration) -> bool {
         self.enter("replicates_to_all");
         let spare = &mut self.timing.leader.spare_followers;
@@ -90,8 +96,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         !needed.is_empty() && !needed.contains(follower)
     }
 
-    /// Called after each commit. The needed followers stay the same if they all have the committed entries. Otherwise the leader
-    /// chooses among those that do.
+    /// Called after each commit. The needed followers stay the same if they all have the committed entries.
+    /// Otherwise the leader chooses among those that do.
     pub(super) fn choose_needed_followers(&mut self) {
         let (me, state, spare) = (self.id(), &self.state, &mut self.timing.leader.spare_followers);
         let Role::Leader(leader) = &state.role else { return };

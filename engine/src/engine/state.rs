@@ -1,4 +1,5 @@
-//! `State`: the protocol's state, which the exhaustive search hashes and compares. It has no times: those are in `timing.rs`.
+//! `State`: the protocol's state, which the exhaustive search hashes and compares. It has no times: those are
+//! in `timing.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,18 +22,20 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) vote_io: u64,
     /// The longest promise that this node may give under `vote`; saved with it.
     pub(crate) promise_cap: Duration,
-    /// Whether [`Engine::forget_leader`](crate::Engine::forget_leader) was called. This node still follows the leader
-    /// of `vote`, but `leader()` returns `None` until a leader sends a message again.
+    /// Whether [`Engine::forget_leader`](crate::Engine::forget_leader) was called. This node still follows
+    /// the leader of `vote`, but `leader()` returns `None` until a leader sends a message again.
     pub(crate) leader_forgotten: bool,
-    /// Whether a promise to a leader, or the quiet period after a restart, may still last. Until it ends, this node
-    /// neither grants votes nor campaigns. `Timing` has the time at which it ends.
+    /// Whether a promise to a leader, or the quiet period after a restart, may still last. Until it ends,
+    /// this node neither grants votes nor campaigns. `Timing` has the time at which it ends.
     pub(crate) promised: bool,
     /// Whether this follower rests: see `rest.rs`. `Timing` has the time at which this ends.
     pub(crate) rests: bool,
-    /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign uses a greater one.
+    /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign
+    /// uses a greater one.
     pub(crate) seen_term: u64,
     pub(crate) role: Role<NID, N>,
-    /// A member has told this node that it was removed. This node does not campaign until a leader sends it a message.
+    /// A member has told this node that it was removed. This node does not campaign until a leader sends it a
+    /// message.
     pub(crate) removed: bool,
     /// This store is not what the cluster counts on, so the node takes no part: see `Misfit`.
     pub(crate) set_back: bool,
@@ -51,13 +54,15 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// The last entry that the current durable snapshot covers.
     pub(crate) snapshot: Option<LogId<NID>>,
     pub(crate) building_snapshot: bool,
-    /// How many entries were applied when building a snapshot last failed. The next attempt counts entries from there.
+    /// How many entries were applied when building a snapshot last failed. The next attempt counts entries
+    /// from there.
     pub(crate) snapshot_failed_at: u64,
     pub(crate) installing: Option<Box<Installing<NID, N>>>,
-    /// Answers that claim that something is durable. Each waits for a write; they are in the order of these writes.
+    /// Answers that claim that something is durable. Each waits for a write; they are in the order of these
+    /// writes.
     pub(crate) waiting_replies: VecDeque<WaitingReply<NID>>,
-    /// Reads that wait only for the state machine, in the order of their indexes. A quorum or a lease has confirmed
-    /// them, here or at the leader that this node asked.
+    /// Reads that wait only for the state machine, in the order of their indexes. A quorum or a lease has
+    /// confirmed them, here or at the leader that this node asked.
     pub(crate) confirmed_reads: VecDeque<ConfirmedRead<NID>>,
     /// The last position drawn. It never decreases while the process runs.
     pub(crate) position: u64,
@@ -68,7 +73,8 @@ pub(crate) struct State<NID: NodeId, N: Node> {
 /// What this node does in the term of its vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role<NID: NodeId, N: Node> {
-    /// Follows the leader that has the committed vote, or waits for one. A learner is a follower that is not a voter.
+    /// Follows the leader that has the committed vote, or waits for one. A learner is a follower that is not
+    /// a voter.
     Follower,
     /// Asks whether it would get votes.
     PreCandidate(PreCandidate<NID>),
@@ -90,7 +96,8 @@ pub(crate) struct PreCandidate<NID: NodeId> {
 pub(crate) struct Candidate<NID: NodeId> {
     /// Whether the vote requests were sent. They wait until this node's own vote is durable.
     pub(crate) asked: bool,
-    /// The vote of the leader that wants this campaign, see [`VoteRequest::deposes`](crate::VoteRequest::deposes).
+    /// The vote of the leader that wants this campaign, see
+    /// [`VoteRequest::deposes`](crate::VoteRequest::deposes).
     pub(crate) deposes: Option<Vote<NID>>,
     /// The answers so far.
     pub(crate) answers: BTreeMap<NID, bool>,
@@ -98,23 +105,24 @@ pub(crate) struct Candidate<NID: NodeId> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Leader<NID: NodeId, N: Node> {
-    /// The first entry of this leadership. Until it is committed, this leader commits nothing and serves no reads.
+    /// The first entry of this leadership. Until it is committed, this leader commits nothing and serves no
+    /// reads.
     pub(crate) first_own: LogId<NID>,
     pub(crate) followers: LiteMap<NID, Follower<NID>>,
-    /// A change of voters that begins only when enough of them have given a sign of life. The log has no entry of it
-    /// yet.
+    /// A change of voters that begins only when enough of them have given a sign of life. The log has no
+    /// entry of it yet.
     pub(crate) asked: Option<AskedChange<NID, N>>,
     /// The token of the caller that waits for the membership change under way.
     pub(crate) change: Option<u64>,
     /// The transfer of leadership that is under way.
     pub(crate) transfer: Option<Transfer<NID>>,
-    /// Whether this leader has told a node to campaign. From then on, until the end of the term, that node may release
-    /// other followers from their promises, and the leader does not learn of it.
+    /// Whether this leader has told a node to campaign. From then on, until the end of the term, that node
+    /// may release other followers from their promises, and the leader does not learn of it.
     pub(crate) released: bool,
     /// Whether a follower's vote is greater than this leader's.
     pub(crate) outvoted: bool,
-    /// Reads that wait until a quorum has confirmed their position and their entry is committed; in ascending order of
-    /// both.
+    /// Reads that wait until a quorum has confirmed their position and their entry is committed; in ascending
+    /// order of both.
     pub(crate) reads: VecDeque<WaitingRead<NID>>,
 }
 
@@ -125,24 +133,27 @@ pub(crate) struct AskedChange<NID: NodeId, N: Node> {
     pub(crate) position: u64,
     /// The voter sets in force while the change is under way. The last of them remains.
     pub(crate) voters: Vec<BTreeSet<NID>>,
-    /// The token of the caller that waits for it. `None`: no caller has asked; the leader wants to promote a learner.
+    /// The token of the caller that waits for it. `None`: no caller has asked; the leader wants to promote a
+    /// learner.
     pub(crate) token: Option<u64>,
     pub(crate) change: MembershipChange<NID, N>,
     pub(crate) preconditions: Vec<ChangePrecondition<NID>>,
 }
 
-/// A transfer of leadership (thesis 3.10). The leader takes no proposals until it succeeds or its deadline comes.
+/// A transfer of leadership (thesis 3.10). The leader takes no proposals until it succeeds or its deadline
+/// comes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer<NID> {
     pub(crate) to: NID,
-    /// The token of the caller that waits for it. `None`: no caller has asked; the target has a higher priority.
+    /// The token of the caller that waits for it. `None`: no caller has asked; the target has a higher
+    /// priority.
     pub(crate) token: Option<u64>,
     /// Whether the leader has told the target to campaign. It does so when the target has the whole log.
     pub(crate) told: bool,
 }
 
-/// What the leader needs to know of a follower for its decisions. The follower's `Progress` belongs to its replication
-/// task.
+/// What the leader needs to know of a follower for its decisions. The follower's `Progress` belongs to its
+/// replication task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Follower<NID> {
     /// The store that the follower runs on.
@@ -157,7 +168,8 @@ pub(crate) struct Follower<NID> {
     pub(crate) reachable: bool,
     /// Whether its last catch-up round took no longer than the shortest election timeout (thesis 4.2.1).
     pub(crate) caught_up: bool,
-    /// Set if the node was removed. The leader makes sure that it knows this before its replication task ends.
+    /// Set if the node was removed. The leader makes sure that it knows this before its replication task
+    /// ends.
     pub(crate) leaving: Option<Leaving<NID>>,
 }
 
@@ -166,8 +178,8 @@ pub(crate) struct Follower<NID> {
 pub(crate) struct Leaving<NID> {
     /// The entry that states the membership without this node.
     pub(crate) stated: LogId<NID>,
-    /// Drawn when this entry is committed and the node has it. When the node confirms this position, it knows of its
-    /// removal.
+    /// Drawn when this entry is committed and the node has it. When the node confirms this position, it knows
+    /// of its removal.
     pub(crate) position: Option<u64>,
 }
 
@@ -186,11 +198,11 @@ pub(crate) enum Readers<NID> {
     Here(Vec<u64>),
     /// A follower that asked for the read index, by the token of its request.
     Peer(u64),
-    /// A caller whose membership change would change nothing, by its token, and the entry that states the membership.
-    /// Its answer is a linearizable read of the membership.
+    /// A caller whose membership change would change nothing, by its token, and the entry that states the
+    /// membership. Its answer is a linearizable read of the membership.
     Unchanged(u64, LogId<NID>),
-    /// A caller whose membership change names a node that is no member, by its token, and that node. Its answer is a
-    /// linearizable read too: the caller may conclude that the node was removed.
+    /// A caller whose membership change names a node that is no member, by its token, and that node. Its
+    /// answer is a linearizable read too: the caller may conclude that the node was removed.
     UnknownNode(u64, NID),
 }
 
@@ -231,8 +243,8 @@ pub(crate) enum WaitingKind<NID> {
 }
 
 impl<NID: NodeId, N: Node> State<NID, N> {
-    /// The same state, with its counters renumbered from the lowest value. Only their order and distance matter, so
-    /// equivalent states become equal.
+    /// The same state, with its counters renumbered from the lowest value. Only their order and distance
+    /// matter, so equivalent states become equal.
     pub(crate) fn renumbered(&self) -> Self {
         let mut state = self.clone();
         let flushed = state.lane.renumber();
@@ -265,8 +277,8 @@ pub struct RestartState<NID: NodeId, N: Node> {
     pub leader_starts: Vec<LogId<NID>>,
     /// The last two memberships in the log, the older one first; fewer if the log has fewer.
     pub memberships: Vec<StoredMembership<NID, N>>,
-    /// The last log id that was saved for [`Command::SaveCommitted`](crate::Command::SaveCommitted). It is used only if
-    /// the log has exactly this entry.
+    /// The last log id that was saved for [`Command::SaveCommitted`](crate::Command::SaveCommitted). It is
+    /// used only if the log has exactly this entry.
     pub committed_hint: Option<LogId<NID>>,
     /// The total size of the entries in the log, in bytes, about; 0 if the store does not know it.
     pub log_bytes: u64,

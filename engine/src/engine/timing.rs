@@ -22,17 +22,18 @@ pub(crate) struct Timing<NID> {
     /// How far flushing and applying have come, for the watchdog.
     pub(crate) flush_watch: Watch,
     pub(crate) apply_watch: Watch,
-    /// The end of what was committed when this node last stepped down because nothing more was, and how often it has done so
-    /// at this commit.
+    /// The end of what was committed when this node last stepped down because nothing more was, and how often
+    /// it has done so at this commit.
     pub(crate) commit_stalls: (u64, u32),
     /// Why the last leadership ended, if this node ended it.
     pub(crate) stepped_down: Option<StepDown>,
     /// When a leader's message came last.
     pub(crate) heard: Option<Timestamp>,
-    /// A node of higher priority that could not be elected because its log was behind, and until when this node hands over to it.
+    /// A node of higher priority that could not be elected because its log was behind, and until when this
+    /// node hands over to it.
     pub(crate) preferred: Option<(NID, Timestamp)>,
-    /// When this node's promise, or the quiet period after a restart, ends. There is no timer for it: the engine checks
-    /// it when another node asks for a vote, and when this node wants to campaign.
+    /// When this node's promise, or the quiet period after a restart, ends. There is no timer for it: the
+    /// engine checks it when another node asks for a vote, and when this node wants to campaign.
     pub(crate) promise_end: Option<Timestamp>,
     /// When the rest of this follower ends.
     pub(crate) rest_end: Timestamp,
@@ -65,16 +66,16 @@ impl<NID: NodeId> Timing<NID> {
         self.election = Some(now + timeout);
     }
 
-    /// Sets the election deadline after a leader's message or a start. A low priority delays this first campaign, but
-    /// not the later ones: otherwise a node with a high priority that cannot win would always campaign first, and so
-    /// keep a node with a low priority from ever being elected.
+    /// Sets the election deadline after a leader's message or a start. A low priority delays this first
+    /// campaign, but not the later ones: otherwise a node with a high priority that cannot win would always
+    /// campaign first, and so keep a node with a low priority from ever being elected.
     pub(crate) fn arm_first_election(&mut self, config: &EngineConfig<NID>, now: Timestamp) {
         self.arm_election(config, now + config.reluctance());
     }
 }
 
-/// The times of one leadership. The whole value is replaced when a leadership begins and when it ends, so nothing that followers
-/// have confirmed or promised in one term counts in another.
+/// The times of one leadership. The whole value is replaced when a leadership begins and when it ends, so
+/// nothing that followers have confirmed or promised in one term counts in another.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderTiming<NID> {
     // The deadlines: `next_deadline` is the earliest of them.
@@ -123,11 +124,12 @@ impl<NID: NodeId> LeaderTiming<NID> {
     }
 }
 
-/// A catch-up round: the time that a follower needs to get all entries which the leader's log had when the round began
-/// (thesis 4.2.1).
+/// A catch-up round: the time that a follower needs to get all entries which the leader's log had when the
+/// round began (thesis 4.2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CatchUpRound {
     pub(crate) began: Timestamp,
-    /// The end of the log when the round began. The round is over when the follower has all entries before this index.
+    /// The end of the log when the round began. The round is over when the follower has all entries before
+    /// this index.
     pub(crate) end: u64,
 }

@@ -1,5 +1,5 @@
-//! Transfer of leadership (thesis 3.10): the leader waits until the target has the whole log, and tells it to campaign.
-//! If the target does not take over in time, the leader continues.
+//! Transfer of leadership (thesis 3.10): the leader waits until the target has the whole log, and tells it to
+//! campaign. If the target does not take over in time, the leader continues.
 
 use std::collections::BTreeSet;
 
@@ -11,28 +11,31 @@ use crate::{
 };
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Whether the driver must keep proposals in its queue, because leadership is being handed over. This takes at most
-    /// the shortest election timeout. Reads and heartbeats continue.
+    /// Whether the driver must keep proposals in its queue, because leadership is being handed over. This
+    /// takes at most the shortest election timeout. Reads and heartbeats continue.
     pub fn holds_proposals(&self) -> bool {
         matches!(&self.state.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Names the nodes that should not lead, for example because nobody can connect to them. At first there are none. This node
-    /// does not hand over to them for their priority, and [`transfer_leader`](Self::transfer_leader) chooses one of them only if no
-    /// other voter answers. They can still be elected, or named as the target.
+    /// Names the nodes that should not lead, for example because nobody can connect to them. At first there
+    /// are none. This node does not hand over to them for their priority, and
+    /// [`transfer_leader`](Self::transfer_leader) chooses one of them only if no other voter answers. They
+    /// can still be elected, or named as the target.
     ///
-    /// It is enough to call this before `transfer_leader`, and before a report of a node that it [`prefers`](Self::prefers).
+    /// It is enough to call this before `transfer_leader`, and before a report of a node that it
+    /// [`prefers`](Self::prefers).
     pub fn avoid_as_leaders(&mut self, nodes: BTreeSet<NID>) {
         self.enter("avoid_as_leaders");
         self.avoided = nodes;
     }
 
-    /// Hands leadership over to the voter `to`; if it is `None`, to the voter that has most of the log among those that
-    /// answer, [avoided](Self::avoid_as_leaders) ones last. Answers [`Reply::Transfer`]: `Ok` when this node no longer leads.
+    /// Hands leadership over to the voter `to`; if it is `None`, to the voter that has most of the log among
+    /// those that answer, [avoided](Self::avoid_as_leaders) ones last. Answers [`Reply::Transfer`]: `Ok` when
+    /// this node no longer leads.
     ///
-    /// The leader waits until the target has the whole log. Then it tells the target to campaign, without a pre-vote.
-    /// If this node still leads after the shortest election timeout, it takes proposals again, and the answer is
-    /// [`TransferRefused::TimedOut`].
+    /// The leader waits until the target has the whole log. Then it tells the target to campaign, without a
+    /// pre-vote. If this node still leads after the shortest election timeout, it takes proposals again, and
+    /// the answer is [`TransferRefused::TimedOut`].
     pub fn transfer_leader(&mut self, now: Timestamp, token: u64, to: Option<NID>) {
         self.enter("transfer_leader");
         let target = self.transfer_target(to);
@@ -58,7 +61,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.tell_target();
     }
 
-    /// The voter that was asked for, or the one that has most of the log, if possible one that is not avoided. It must answer.
+    /// The voter that was asked for, or the one that has most of the log, if possible one that is not
+    /// avoided. It must answer.
     fn transfer_target(&self, wanted: Option<NID>) -> Option<NID> {
         let Role::Leader(leader) = &self.state.role else { return None };
         let membership = &self.membership().membership;
@@ -96,8 +100,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.push(Command::SendTimeoutNow { to, node, request });
     }
 
-    /// Ends the transfer if the target took too long. This node continues to lead. If the target is still elected
-    /// later, this node learns of it as of any other election.
+    /// Ends the transfer if the target took too long. This node continues to lead. If the target is still
+    /// elected later, this node learns of it as of any other election.
     pub(super) fn expire_transfer(&mut self, now: Timestamp) {
         if self.timing.leader.transfer.is_none_or(|deadline| now < deadline) {
             return;
@@ -109,9 +113,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The leader hands its leadership over to this node. This node campaigns at once if it follows exactly this leader
-    /// and its log is as complete as the leader's. Its promise to the leader does not prevent this. Answers
-    /// [`Reply::TimeoutNow`].
+    /// The leader hands its leadership over to this node. This node campaigns at once if it follows exactly
+    /// this leader and its log is as complete as the leader's. Its promise to the leader does not prevent
+    /// this. Answers [`Reply::TimeoutNow`].
     pub fn handle_timeout_now(&mut self, now: Timestamp, token: u64, request: TimeoutNowRequest<NID>) {
         self.enter("handle_timeout_now");
         let follows = request.vote == self.state.vote

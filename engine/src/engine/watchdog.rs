@@ -1,12 +1,14 @@
-//! The watchdog: commit, log writes and the state machine must make progress while work is waiting. A leader with a
-//! faulty disk still gets answers to its heartbeats, so check-quorum does not notice the fault. The watchdog notices
-//! it: the leader steps down, and another node can lead.
+//! The watchdog: commit, log writes and the state machine must make progress while work is waiting. A leader
+//! with a faulty disk still gets answers to its heartbeats, so check-quorum does not notice the fault. The
+//! watchdog notices it: the leader steps down, and another node can lead.
 //!
-//! The watchdog has no deadline of its own. A leader updates it with every heartbeat, other nodes with every message of
-//! their leader and before they campaign. So it may notice a fault a little late, but never too early.
+//! The watchdog has no deadline of its own. A leader updates it with every heartbeat, other nodes with every
+//! message of their leader and before they campaign. So it may notice a fault a little late, but never too
+//! early.
 //!
-//! A leader that steps down because nothing is committed lets the other nodes campaign first. If it is elected again, it waits
-//! for commit twice as long: on a slow line, one large message may take longer than the stall timeout.
+//! A leader that steps down because nothing is committed lets the other nodes campaign first. If it is
+//! elected again, it waits for commit twice as long: on a slow line, one large message may take longer than
+//! the stall timeout.
 
 use super::Engine;
 use super::state::Role;
@@ -73,16 +75,18 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if committed == self.state.committed.next_index() { times } else { 0 }
     }
 
-    /// Why this node stepped down from its last leadership. `None` if it has never led, leads now, or was deposed by a
-    /// greater vote.
+    /// Why this node stepped down from its last leadership. `None` if it has never led, leads now, or was
+    /// deposed by a greater vote.
     pub fn stepped_down(&self) -> Option<StepDown> {
         self.timing.stepped_down
     }
 
-    /// What has made no progress for [`stall_timeout`](crate::EngineConfig::stall_timeout), as of the last update.
+    /// What has made no progress for [`stall_timeout`](crate::EngineConfig::stall_timeout), as of the last
+    /// update.
     ///
-    /// A leader whose copy of an uncommitted entry is damaged waits for commit no longer than an election timeout. Perhaps no other
-    /// node has the entry: then it can neither be repaired nor committed, and only another leader can go on.
+    /// A leader whose copy of an uncommitted entry is damaged waits for commit no longer than an election
+    /// timeout. Perhaps no other node has the entry: then it can neither be repaired nor committed, and only
+    /// another leader can go on.
     pub(super) fn stalled(&self, now: Timestamp) -> Option<Stall> {
         let stands = |watch: &Watch, limit| watch.since.is_some_and(|since| now.since(since) >= limit);
         let lacks_uncommitted =
@@ -100,8 +104,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         watched.into_iter().find(|(_, watch, limit)| stands(watch, *limit)).map(|(stall, ..)| stall)
     }
 
-    /// The follower of `session` has received more of a snapshot. The next commit may need the acknowledgement of this
-    /// follower, so the watchdog counts this as progress of commit.
+    /// The follower of `session` has received more of a snapshot. The next commit may need the
+    /// acknowledgement of this follower, so the watchdog counts this as progress of commit.
     pub fn handle_snapshot_progress(&mut self, now: Timestamp, target: NID, session: u64) {
         self.enter("handle_snapshot_progress");
         let Role::Leader(leader) = &self.state.role else { return };
@@ -110,7 +114,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// A follower has received more of the log or of a snapshot. If it is a voter, this counts as progress of commit.
+    /// A follower has received more of the log or of a snapshot. If it is a voter, this counts as progress of
+    /// commit.
     pub(super) fn note_follower_progress(&mut self, now: Timestamp, id: NID) {
         if self.membership().membership.is_voter(&id)
             && let Some(since) = &mut self.timing.leader.commit_watch.since

@@ -1,4 +1,5 @@
-//! `Progress`: the flow control of one follower. What to send next, what is under way, and what a reply changes.
+//! `Progress`: the flow control of one follower. What to send next, what is under way, and what a reply
+//! changes.
 //!
 //! ```text
 //!            match                     log begins after next
@@ -8,13 +9,14 @@
 //!     |   break           |                        failed: Probe
 //! ```
 //!
-//! In Probe, the leader has one message under way, because it only guesses where the two logs diverge. In Replicate, it
-//! sends ahead as far as the windows allow. Messages travel on an ordered stream: replies come in the same order, and a
-//! break loses all messages from some point on. If a message is not accepted, those after it cannot be either. The
-//! leader still waits for their replies, because they are on the stream, but ignores them.
+//! In Probe, the leader has one message under way, because it only guesses where the two logs diverge. In
+//! Replicate, it sends ahead as far as the windows allow. Messages travel on an ordered stream: replies come
+//! in the same order, and a break loses all messages from some point on. If a message is not accepted, those
+//! after it cannot be either. The leader still waits for their replies, because they are on the stream, but
+//! ignores them.
 //!
-//! Only the follower's replication task owns this value. It has no I/O, so scenarios and the exhaustive search can run
-//! it together with the engine.
+//! Only the follower's replication task owns this value. It has no I/O, so scenarios and the exhaustive
+//! search can run it together with the engine.
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,9 @@ use crate::{AppendResult, LogId, LogIdOptionExt, NodeId};
 /// How much may be under way to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ProgressWindows {
-    /// The limit on the weight of the entries under way, in bytes. Only a single entry heavier than `max_append_bytes`
-    /// may exceed it. A message is sent only if a full one fits, or no entries are under way.
+    /// The limit on the weight of the entries under way, in bytes. Only a single entry heavier than
+    /// `max_append_bytes` may exceed it. A message is sent only if a full one fits, or no entries are under
+    /// way.
     pub max_inflight_bytes: u64,
     /// At most this many messages are under way, and one probe more after a conflict. At least one.
     pub max_inflight_messages: usize,
@@ -43,8 +46,8 @@ pub struct ProgressWindows {
 /// Where a probe aims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Aim {
-    /// At the end of the leader's log as it was when replication began. A follower that holds it, as most do after an
-    /// election, takes the entries that come with the probe.
+    /// At the end of the leader's log as it was when replication began. A follower that holds it, as most do
+    /// after an election, takes the entries that come with the probe.
     Guess,
     /// The follower may not answer at all, so the probe carries no entries.
     Retry,
@@ -59,7 +62,8 @@ pub enum ProgressState {
     Probe(Aim),
     /// It sends ahead.
     Replicate,
-    /// The log no longer holds what the follower lacks: it sends a snapshot, and nothing else until that is done.
+    /// The log no longer holds what the follower lacks: it sends a snapshot, and nothing else until that is
+    /// done.
     Snapshot {
         /// The lowest index that the leader's log should keep meanwhile.
         needed: u64,
@@ -69,8 +73,8 @@ pub enum ProgressState {
 /// A message to be sent: the entries of a range, or as many of them as fit, from its beginning on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AppendPlan<NID> {
-    /// Indexes of the entries to send; empty for a probe without entries. The message goes out with the log id before
-    /// `entries.start` as its `prev_log_id`, entries or none.
+    /// Indexes of the entries to send; empty for a probe without entries. The message goes out with the log
+    /// id before `entries.start` as its `prev_log_id`, entries or none.
     pub entries: Range<u64>,
     /// The limit on the total weight of the entries, in bytes. A single entry may exceed it.
     pub max_bytes: u64,
@@ -83,8 +87,8 @@ pub struct AppendPlan<NID> {
 pub enum ReplyEffect<NID> {
     /// The follower has accepted the whole message.
     Matched,
-    /// The logs differ before the message; a probe is due. The leader's entries with a greater leader id than the
-    /// hint's need not be tried: see [`Progress::lower_probe`].
+    /// The logs differ before the message; a probe is due. The leader's entries with a greater leader id than
+    /// the hint's need not be tried: see [`Progress::lower_probe`].
     Conflict {
         /// The follower's hint.
         hint: Option<LogId<NID>>,
@@ -130,12 +134,13 @@ struct Inflight<NID> {
 
 /// The flow control of one follower: what to send next, what is under way, and what a reply changes.
 ///
-/// It probes with one message at a time until it knows where the two logs diverge. Then it sends ahead as far as the
-/// windows allow. After a conflict, a pause or a break, it probes again. If the follower needs purged entries, it sends
-/// a snapshot. Messages travel on an ordered stream: replies come in the same order, and a break loses all messages
-/// from some point on.
+/// It probes with one message at a time until it knows where the two logs diverge. Then it sends ahead as far
+/// as the windows allow. After a conflict, a pause or a break, it probes again. If the follower needs purged
+/// entries, it sends a snapshot. Messages travel on an ordered stream: replies come in the same order, and a
+/// break loses all messages from some point on.
 ///
-/// - getters: [`matched`](Self::matched), [`next`](Self::next), [`state`](Self::state), [`needed`](Self::needed), ...
+/// - getters: [`matched`](Self::matched), [`next`](Self::next), [`state`](Self::state),
+///   [`needed`](Self::needed), ...
 /// - sending: [`next_send`](Self::next_send) says what to send, [`sent`](Self::sent) that it was.
 /// - `on_*`: what happened. [`resume`](Self::resume): a pause is over.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -163,7 +168,8 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// A follower whose durable log is known to equal the leader's up to `matched`, with no message under way.
+    /// A follower whose durable log is known to equal the leader's up to `matched`, with no message under
+    /// way.
     pub(crate) fn resume_at(matched: Option<LogId<NID>>, windows: ProgressWindows) -> Self {
         Self { state: ProgressState::Replicate, matched, ..Self::new(matched, windows) }
     }
@@ -206,8 +212,8 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// The next message to send, if the leader's log ends before index `end`. `None` if there is nothing to send, or it
-    /// must wait. This changes nothing: call [`sent`](Self::sent) after sending.
+    /// The next message to send, if the leader's log ends before index `end`. `None` if there is nothing to
+    /// send, or it must wait. This changes nothing: call [`sent`](Self::sent) after sending.
     pub fn next_send(&self, end: u64) -> Option<AppendPlan<NID>> {
         if self.paused {
             return None;
@@ -241,8 +247,8 @@ impl<NID: NodeId> Progress<NID> {
         [Some(self.matched), last_sent].into_iter().flatten().find(|id| id.next_index() == self.next)
     }
 
-    /// A message was sent as [`next_send`](Self::next_send) planned it: `prev` as its `prev_log_id`, the entries up to
-    /// `last` (which is `prev` if there are none), weighing `bytes`.
+    /// A message was sent as [`next_send`](Self::next_send) planned it: `prev` as its `prev_log_id`, the
+    /// entries up to `last` (which is `prev` if there are none), weighing `bytes`.
     ///
     /// # Panics
     /// If the message does not begin at [`next`](Self::next): that is the caller's mistake.
@@ -279,7 +285,8 @@ impl<NID: NodeId> Progress<NID> {
         message: &Inflight<NID>,
         claimed: Option<LogId<NID>>,
     ) -> Result<ReplyEffect<NID>, UntruthfulReply<NID>> {
-        // One flush may cover several messages, so a reply may acknowledge the entries of any message under way.
+        // One flush may cover several messages, so a reply may acknowledge the entries of any message under
+        // way.
         let sent = self.inflight.iter().rev().find(|later| !later.stale).map_or(message.last, |m| m.last);
         let beyond = UntruthfulReply::MatchedBeyondSent { claimed, sent };
         if claimed.next_index() > sent.next_index() {
@@ -293,8 +300,8 @@ impl<NID: NodeId> Progress<NID> {
         }
         self.raise_matched(claimed);
         if claimed.next_index() < message.last.next_index() {
-            // The follower has accepted only a part, so the later messages leave a gap. If it has accepted nothing,
-            // pause: an immediate retry could loop for ever.
+            // The follower has accepted only a part, so the later messages leave a gap. If it has accepted
+            // nothing, pause: an immediate retry could loop for ever.
             let nothing = claimed.next_index() <= message.prev.next_index();
             self.give_up_inflight();
             self.probe_again();
@@ -331,9 +338,9 @@ impl<NID: NodeId> Progress<NID> {
         Ok(ReplyEffect::Conflict { hint })
     }
 
-    /// After a conflict: the leader's own log says that the entries from index `next` on have greater leader ids than
-    /// the hint, so that the probe may as well begin there. Ignored where it would raise the probe, or lower it below
-    /// what matches.
+    /// After a conflict: the leader's own log says that the entries from index `next` on have greater leader
+    /// ids than the hint, so that the probe may as well begin there. Ignored where it would raise the probe,
+    /// or lower it below what matches.
     pub fn lower_probe(&mut self, next: u64) {
         if self.state == ProgressState::Probe(Aim::Hint) {
             self.next = self.next.min(next).max(self.matched.next_index());
@@ -365,7 +372,8 @@ impl<NID: NodeId> Progress<NID> {
         }
     }
 
-    /// The follower lacks an entry that it had acknowledged, and that the leader's log does not have any more.
+    /// The follower lacks an entry that it had acknowledged, and that the leader's log does not have any
+    /// more.
     pub fn on_snapshot_wanted(&mut self) {
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
             self.give_up_inflight();
@@ -406,8 +414,8 @@ impl<NID: NodeId> Progress<NID> {
         self.paused = true;
     }
 
-    /// After Replicate, probing begins at the last match. An unanswered probe is repeated unchanged: there is no match
-    /// yet, and the first entries of the log may be purged.
+    /// After Replicate, probing begins at the last match. An unanswered probe is repeated unchanged: there is
+    /// no match yet, and the first entries of the log may be purged.
     fn probe_again(&mut self) {
         match self.state {
             ProgressState::Replicate => self.next = self.matched.next_index(),

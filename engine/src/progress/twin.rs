@@ -1,7 +1,8 @@
-//! `Progress` against a model of a follower and of its stream, under every pattern of loss that proptest finds.
+//! `Progress` against a model of a follower and of its stream, under every pattern of loss that proptest
+//! finds.
 //!
-//! The model has both logs, so it always knows which entries match. The leader's side acts like the replication task,
-//! but has no clock: the test ends each pause.
+//! The model has both logs, so it always knows which entries match. The leader's side acts like the
+//! replication task, but has no clock: the test ends each pause.
 
 use proptest::prelude::*;
 
@@ -216,8 +217,8 @@ fn extend(log: &mut Vec<Id>, node_id: u64, parity: u64, steps: &[u64]) {
     }
 }
 
-/// Two logs that are equal up to some point and have no entry in common after it: the leader's own terms are even, the
-/// follower's odd.
+/// Two logs that are equal up to some point and have no entry in common after it: the leader's own terms are
+/// even, the follower's odd.
 fn logs() -> impl Strategy<Value = (Vec<Id>, Vec<Id>)> {
     let steps = |n| prop::collection::vec(0u64..3, n);
     (steps(1..12), steps(0..12), steps(0..12)).prop_map(|(shared, own, other)| {

@@ -33,7 +33,8 @@ pub struct Lost {
 }
 
 impl<NID: NodeId> Sender<NID> {
-    /// The `nth` of the unanswered heartbeats was answered; 0 is the oldest. Those before it need no answer any more.
+    /// The `nth` of the unanswered heartbeats was answered; 0 is the oldest. Those before it need no answer
+    /// any more.
     ///
     /// # Errors
     /// If the answer is not believed. Then all unanswered heartbeats count as lost.
@@ -79,7 +80,8 @@ impl<NID: NodeId> Sender<NID> {
     /// The oldest unanswered append was answered.
     ///
     /// # Errors
-    /// If the answer is not believed. The stream then counts as broken, as after [`on_broken`](Self::on_broken).
+    /// If the answer is not believed. The stream then counts as broken, as after
+    /// [`on_broken`](Self::on_broken).
     pub fn on_append_reply(
         &mut self,
         now: Timestamp,
@@ -102,7 +104,8 @@ impl<NID: NodeId> Sender<NID> {
         match self.state.progress.on_reply(result) {
             Ok(ReplyEffect::Matched) => {
                 self.resume_data();
-                // If the follower took only a part, the next message begins earlier than the one that is being read.
+                // If the follower took only a part, the next message begins earlier than the one that is
+                // being read.
                 let next = self.state.progress.next();
                 self.state.reading = self.state.reading.filter(|start| *start == next);
             }
@@ -137,8 +140,8 @@ impl<NID: NodeId> Sender<NID> {
         self.pause_after_failure(now);
     }
 
-    /// The follower has answered the snapshot. Returns whether it has installed it. If not, another attempt follows after a
-    /// pause.
+    /// The follower has answered the snapshot. Returns whether it has installed it. If not, another attempt
+    /// follows after a pause.
     ///
     /// # Errors
     /// If the answer is not believed. The snapshot then counts as lost.
@@ -227,8 +230,8 @@ impl<NID: NodeId> Sender<NID> {
         if from == self.config.target { Ok(()) } else { Err(Disbelieved::OtherReplica { from }) }
     }
 
-    /// An answer under the leader's vote confirms the position of the message that it answers, and no other. A follower cannot
-    /// promise more than it was asked for.
+    /// An answer under the leader's vote confirms the position of the message that it answers, and no other.
+    /// A follower cannot promise more than it was asked for.
     fn confirm(&mut self, sent: u64, answered: u64, promised: Duration) {
         if sent == answered {
             let believed = Promise::decode(promised).at_most(self.config.leadership.promise);
@@ -238,7 +241,8 @@ impl<NID: NodeId> Sender<NID> {
 
     fn on_reached(&mut self, now: Timestamp) {
         self.state.report.reachable = true;
-        // A heartbeat that waits because the one before was lost need not wait as long as for a follower that is down.
+        // A heartbeat that waits because the one before was lost need not wait as long as for a follower that
+        // is down.
         self.timing.heartbeat_pause.shorten(now);
     }
 }

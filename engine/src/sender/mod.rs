@@ -1,11 +1,11 @@
 //! `Sender`: what a leader sends to one follower, and what the answers mean.
 //!
-//! A replication task owns one `Sender` for each follower and does the I/O: it reads the log, sends messages and waits for
-//! answers. `Sender` makes every decision. It knows what the follower has been told, what it has confirmed and promised,
-//! which messages have no answer yet, and when a message counts as lost.
+//! A replication task owns one `Sender` for each follower and does the I/O: it reads the log, sends messages
+//! and waits for answers. `Sender` makes every decision. It knows what the follower has been told, what it
+//! has confirmed and promised, which messages have no answer yet, and when a message counts as lost.
 //!
-//! Messages travel on three ways that do not wait for one another: heartbeats, the ordered stream of appends, and
-//! snapshots. [`Progress`] controls the stream of appends.
+//! Messages travel on three ways that do not wait for one another: heartbeats, the ordered stream of appends,
+//! and snapshots. [`Progress`] controls the stream of appends.
 
 mod answers;
 mod leadership;
@@ -40,7 +40,8 @@ pub struct SenderConfig<NID> {
     pub target: Replica<NID>,
     /// The session; see [`ReplicationTarget`](crate::ReplicationTarget).
     pub session: u64,
-    /// The last entry of the leader's log when it was elected. Most followers have it, so the first probe starts there.
+    /// The last entry of the leader's log when it was elected. Most followers have it, so the first probe
+    /// starts there.
     pub last: Option<LogId<NID>>,
     /// How much may be on its way to the follower.
     pub windows: ProgressWindows,
@@ -74,12 +75,13 @@ pub struct LeaderNews<NID> {
     pub committed: Option<LogId<NID>>,
     /// The newest position. A heartbeat carries it if no append does.
     pub position: u64,
-    /// Whether a heartbeat must carry it even if an append does. A heartbeat's answer waits neither for data on the line nor
-    /// for the follower's disk.
+    /// Whether a heartbeat must carry it even if an append does. A heartbeat's answer waits neither for data
+    /// on the line nor for the follower's disk.
     pub heartbeat: bool,
     /// The leader's newest state hash, for heartbeats.
     pub state_hash: Option<StateHash>,
-    /// The promise that heartbeats ask for: see [`Engine::heartbeat_promise`](crate::Engine::heartbeat_promise).
+    /// The promise that heartbeats ask for: see
+    /// [`Engine::heartbeat_promise`](crate::Engine::heartbeat_promise).
     pub promise: Duration,
 }
 
@@ -89,12 +91,13 @@ pub enum Next<NID> {
     /// Send this heartbeat. Report its answer with [`Sender::on_heartbeat_reply`], and a failure with
     /// [`Sender::on_heartbeat_lost`].
     Heartbeat(HeartbeatRequest<NID>),
-    /// Read these entries, call [`Sender::append`] for the header, and send both on the stream of appends. If the log begins
-    /// after them, call [`Sender::on_compacted`]. If they cannot be read, call [`Sender::on_read_failed`].
+    /// Read these entries, call [`Sender::append`] for the header, and send both on the stream of appends. If
+    /// the log begins after them, call [`Sender::on_compacted`]. If they cannot be read, call
+    /// [`Sender::on_read_failed`].
     Read(AppendPlan<NID>),
-    /// Find the first index from `low` on, and before `high`, whose entry has a greater leader id than `limit`, and pass it to
-    /// [`Sender::probe_at`]. Pass `high` if there is none. Purged entries count as not greater: only a probe there shows
-    /// whether the follower needs a snapshot.
+    /// Find the first index from `low` on, and before `high`, whose entry has a greater leader id than
+    /// `limit`, and pass it to [`Sender::probe_at`]. Pass `high` if there is none. Purged entries count as
+    /// not greater: only a probe there shows whether the follower needs a snapshot.
     FindProbe {
         /// The follower has everything before this index.
         low: u64,
@@ -103,8 +106,8 @@ pub enum Next<NID> {
         /// The leader id of the follower's entry where the logs may still agree.
         limit: Option<LeaderId<NID>>,
     },
-    /// Take the newest snapshot, call [`Sender::snapshot`] for the header, and send both. If there is no snapshot, call
-    /// [`Sender::on_snapshot_failed`].
+    /// Take the newest snapshot, call [`Sender::snapshot`] for the header, and send both. If there is no
+    /// snapshot, call [`Sender::on_snapshot_failed`].
     Snapshot,
 }
 
@@ -129,11 +132,12 @@ struct SenderState<NID> {
     appends: VecDeque<u64>,
     /// The log is being read for a message that begins at this index, or for where to probe.
     reading: Option<u64>,
-    /// After a conflict: the leader id up to which the logs may agree, until the log was asked where to probe.
+    /// After a conflict: the leader id up to which the logs may agree, until the log was asked where to
+    /// probe.
     probe_limit: Option<Option<LeaderId<NID>>>,
     snapshot: SnapshotStep<NID>,
-    /// The greatest committed entry that a message has told the follower of. `None` if that was a heartbeat that may be lost.
-    /// Lost appends do not matter: the probe after them states the commit again.
+    /// The greatest committed entry that a message has told the follower of. `None` if that was a heartbeat
+    /// that may be lost. Lost appends do not matter: the probe after them states the commit again.
     told: Option<LogId<NID>>,
     /// The greatest position that any message carried.
     position_sent: u64,
@@ -177,7 +181,8 @@ struct Sent {
 /// 3. Call [`next`](Self::next) until it returns `None`, and do what it says.
 /// 4. Give the engine the [`report`](Self::report).
 ///
-/// Two senders whose [`protocol_state`](Self::protocol_state) is equal decide alike, if the same deadlines pass.
+/// Two senders whose [`protocol_state`](Self::protocol_state) is equal decide alike, if the same deadlines
+/// pass.
 #[derive(Clone, Debug)]
 pub struct Sender<NID> {
     config: SenderConfig<NID>,
@@ -221,8 +226,8 @@ impl<NID: NodeId> Sender<NID> {
         }
     }
 
-    /// A sender that continues the session of an earlier one, which had no message under way. The follower has exactly the log up to
-    /// [`last`](SenderConfig::last), and knows that all of it is committed.
+    /// A sender that continues the session of an earlier one, which had no message under way. The follower
+    /// has exactly the log up to [`last`](SenderConfig::last), and knows that all of it is committed.
     pub fn resume(config: SenderConfig<NID>) -> Self {
         let mut sender = Self::new(config);
         sender.state.progress = Progress::resume_at(config.last, config.windows);
@@ -230,8 +235,8 @@ impl<NID: NodeId> Sender<NID> {
         sender
     }
 
-    /// A sender that continues the session of an earlier one, whose follower did not answer. The follower counts as unreachable
-    /// until it answers.
+    /// A sender that continues the session of an earlier one, whose follower did not answer. The follower
+    /// counts as unreachable until it answers.
     pub fn retry(config: SenderConfig<NID>) -> Self {
         let mut sender = Self::new(config);
         sender.state.report.reachable = false;
@@ -266,7 +271,8 @@ impl<NID: NodeId> Sender<NID> {
         self.is_paused() || self.timing.heartbeat_pause.is_waiting()
     }
 
-    /// Whether the log is being read. If not, the result of a read that was begun earlier is of no use any more.
+    /// Whether the log is being read. If not, the result of a read that was begun earlier is of no use any
+    /// more.
     pub fn is_reading(&self) -> bool {
         self.state.reading.is_some()
     }
@@ -291,8 +297,8 @@ impl<NID: NodeId> Sender<NID> {
         };
     }
 
-    /// What to do next, or `None` until something happens. A heartbeat that the leader asked for comes first, then data. A
-    /// heartbeat for a new position or commit comes last, because the data may carry both.
+    /// What to do next, or `None` until something happens. A heartbeat that the leader asked for comes first,
+    /// then data. A heartbeat for a new position or commit comes last, because the data may carry both.
     pub fn next(&mut self, now: Timestamp) -> Option<Next<NID>> {
         if self.state.leader.heartbeat && self.heartbeat_may_leave(now) {
             return Some(Next::Heartbeat(self.heartbeat(now)));
@@ -329,8 +335,8 @@ impl<NID: NodeId> Sender<NID> {
         lesser_index(self.state.progress.matched(), self.state.leader.committed)
     }
 
-    /// Whether there is a position that no message carried yet, or a commit that the follower does not know of and no append
-    /// will tell.
+    /// Whether there is a position that no message carried yet, or a commit that the follower does not know
+    /// of and no append will tell.
     fn has_news_for_heartbeat(&self) -> bool {
         let state = &self.state;
         state.leader.position > state.position_sent
@@ -340,9 +346,10 @@ impl<NID: NodeId> Sender<NID> {
                 && self.committed_there().next_index() > state.told.next_index())
     }
 
-    /// A heartbeat waits while a pause lasts, while too many are unanswered, and for a short time after the one before. What
-    /// asks for it is not forgotten, and the heartbeat that leaves later carries the newest position. So reads that come
-    /// at short intervals share a heartbeat, and none of them waits for the answer to an earlier one.
+    /// A heartbeat waits while a pause lasts, while too many are unanswered, and for a short time after the
+    /// one before. What asks for it is not forgotten, and the heartbeat that leaves later carries the newest
+    /// position. So reads that come at short intervals share a heartbeat, and none of them waits for the
+    /// answer to an earlier one.
     fn heartbeat_may_leave(&self, now: Timestamp) -> bool {
         !self.timing.heartbeat_pause.is_waiting()
             && self.state.heartbeats.len() < self.config.pace.max_heartbeats.max(1)
@@ -366,8 +373,8 @@ impl<NID: NodeId> Sender<NID> {
         leadership.heartbeat(self.config.target.store_id, committed, position, state_hash)
     }
 
-    /// The header of the append that [`Next::Read`] asked for. Its entries follow `prev` and end with `last`, or are none if
-    /// both are equal; they weigh `bytes`, and may take `may_take` on the line.
+    /// The header of the append that [`Next::Read`] asked for. Its entries follow `prev` and end with `last`,
+    /// or are none if both are equal; they weigh `bytes`, and may take `may_take` on the line.
     ///
     /// # Panics
     /// If `prev` is not the entry before those that were asked for.
@@ -396,8 +403,8 @@ impl<NID: NodeId> Sender<NID> {
         self.state.progress.lower_probe(next);
     }
 
-    /// The leader's log begins at `first`, after the entries to be read. Returns whether that was news: if not, the log lacks an
-    /// entry that it should have, and a pause begins.
+    /// The leader's log begins at `first`, after the entries to be read. Returns whether that was news: if
+    /// not, the log lacks an entry that it should have, and a pause begins.
     pub fn on_compacted(&mut self, now: Timestamp, first: u64) -> bool {
         self.state.reading = None;
         let news = first > self.state.progress.next();
@@ -461,8 +468,8 @@ impl<NID: NodeId> Sender<NID> {
         self.timing.heartbeats.front().map(|at| *at + self.config.pace.timeout)
     }
 
-    /// Counted from the last answer on the stream, if that is later than the sending: behind a full window on a slow line, a
-    /// message may wait longer than the timeout.
+    /// Counted from the last answer on the stream, if that is later than the sending: behind a full window on
+    /// a slow line, a message may wait longer than the timeout.
     fn append_lost_at(&self) -> Option<Timestamp> {
         let oldest = self.timing.appends.front()?;
         Some(oldest.at.max(self.timing.last_append_reply) + self.config.pace.timeout + oldest.may_take)

@@ -7,8 +7,8 @@ use rand::rngs::SmallRng;
 
 use crate::{Backoff, Timestamp};
 
-/// Pauses that double from `min` up to `max`. Each is shortened by a random part of up to its half, so that the tasks of many
-/// groups do not retry at the same moment.
+/// Pauses that double from `min` up to `max`. Each is shortened by a random part of up to its half, so that
+/// the tasks of many groups do not retry at the same moment.
 #[derive(Clone, Debug)]
 pub(super) struct Pause {
     backoff: Backoff,
@@ -29,8 +29,8 @@ impl Pause {
         self.until.is_some()
     }
 
-    /// A failure: begins a pause longer than the one before. A failure during a pause changes nothing, because it belongs to an
-    /// attempt before the pause.
+    /// A failure: begins a pause longer than the one before. A failure during a pause changes nothing,
+    /// because it belongs to an attempt before the pause.
     pub(super) fn fail(&mut self, now: Timestamp, rng: &mut SmallRng) {
         if self.is_waiting() {
             return;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Progress, Replica, ReplicationTarget, Vote};
 
-/// A follower's promise to a leader: for some time, it does not campaign and grants its vote to no other node.
+/// A follower's promise to a leader: for some time, it does not campaign and grants its vote to no other
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Promised {
-    /// The position in the message that the follower answered. The promise began no earlier than the leader drew this
-    /// position.
+    /// The position in the message that the follower answered. The promise began no earlier than the leader
+    /// drew this position.
     pub position: u64,
     /// How long the promise lasts, by the follower's clock.
     pub within: Duration,
@@ -23,7 +24,8 @@ pub struct ReplicationReport<NID> {
     pub target: Replica<NID>,
     /// The last entry that is known to be durable on the follower.
     pub matched: Option<LogId<NID>>,
-    /// The greatest position that the follower has confirmed. It confirms positions only under this leader's vote.
+    /// The greatest position that the follower has confirmed. It confirms positions only under this leader's
+    /// vote.
     pub confirmed: u64,
     /// The lowest index that the task still needs from the leader's log.
     pub needed: u64,
@@ -50,15 +52,16 @@ impl<NID: NodeId> ReplicationReport<NID> {
         }
     }
 
-    /// What `progress` tells of the follower `target`, which answers. For drivers without a [`Sender`](crate::Sender).
+    /// What `progress` tells of the follower `target`, which answers. For drivers without a
+    /// [`Sender`](crate::Sender).
     pub fn new<N: Node>(target: &ReplicationTarget<NID, N>, progress: &Progress<NID>) -> Self {
         let (matched, needed) = (progress.matched(), progress.needed());
         Self { matched, needed, ..Self::empty(target.session, target.replica) }
     }
 
-    /// With what an answer says besides, to a message that went out under the vote `own`: if the follower answered under
-    /// that very vote, it confirms the position of the message and promises; if under a greater one, this leader is
-    /// deposed. For drivers without a [`Sender`](crate::Sender).
+    /// With what an answer says besides, to a message that went out under the vote `own`: if the follower
+    /// answered under that very vote, it confirms the position of the message and promises; if under a
+    /// greater one, this leader is deposed. For drivers without a [`Sender`](crate::Sender).
     #[must_use]
     pub fn answered(self, own: Vote<NID>, vote: Vote<NID>, position: u64, promised: Duration) -> Self {
         let mut answered = self;
@@ -76,15 +79,16 @@ impl<NID: NodeId> ReplicationReport<NID> {
         vote == own
     }
 
-    /// The follower has answered a message that carried `position`, and promised to vote for nobody else `within`.
+    /// The follower has answered a message that carried `position`, and promised to vote for nobody else
+    /// `within`.
     pub(super) fn confirm(&mut self, position: u64, within: Duration) {
         self.confirmed = self.confirmed.max(position);
         let promised = (!within.is_zero()).then_some(Promised { position, within });
         self.promised = later_promise(self.promised, promised);
     }
 
-    /// Merges a newer report into one that the engine has not seen yet: the greatest of what only grows, and the newer of
-    /// the rest. A report of another session or store replaces this one.
+    /// Merges a newer report into one that the engine has not seen yet: the greatest of what only grows, and
+    /// the newer of the rest. A report of another session or store replaces this one.
     pub fn join(&mut self, newer: Self) {
         if newer.session != self.session || newer.target != self.target {
             *self = newer;

@@ -1,5 +1,5 @@
-//! Tests of quorums, membership changes and `Progress`: tables in text files, and properties that are checked against
-//! simple reference implementations.
+//! Tests of quorums, membership changes and `Progress`: tables in text files, and properties that are checked
+//! against simple reference implementations.
 
 mod flow;
 mod members;

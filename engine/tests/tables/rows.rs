@@ -1,10 +1,11 @@
-//! Tables in text files: comments after `#`, rows of the form `input => result`, and blank lines between groups.
+//! Tables in text files: comments after `#`, rows of the form `input => result`, and blank lines between
+//! groups.
 
 use std::path::Path;
 
-/// Checks every row of the table `name`. `answer` computes the result for an input. Between two groups it gets no
-/// input, and resets its state. With `TABLES_WRITE=1`, the results are written to the file; review them before you
-/// commit.
+/// Checks every row of the table `name`. `answer` computes the result for an input. Between two groups it
+/// gets no input, and resets its state. With `TABLES_WRITE=1`, the results are written to the file; review
+/// them before you commit.
 ///
 /// # Panics
 /// If a result differs from the file. The message lists all such rows.

@@ -1,5 +1,6 @@
-//! A replicated counter. `counter` runs three nodes in this process, each of which adds one. `counter --node 1` runs one of
-//! the three, to be started in three terminals, and adds what it reads, a number a line.
+//! A replicated counter. `counter` runs three nodes in this process, each of which adds one.
+//! `counter --node 1` runs one of the three, to be started in three terminals, and adds what it reads, a
+//! number a line.
 
 use std::error::Error;
 

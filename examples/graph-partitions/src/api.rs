@@ -192,8 +192,8 @@ fn router(routes: Router<Database>, node: Node<State>, client: Client) -> Router
 #[derive(Debug)]
 pub struct Served(Node<State>);
 
-/// Starts the node `id` in `dir`. `cluster` has the nodes that form a new database, this one among them. If it is empty, the node
-/// joins the database of which `members` are nodes, and listens on `listen`.
+/// Starts the node `id` in `dir`. `cluster` has the nodes that form a new database, this one among them. If
+/// it is empty, the node joins the database of which `members` are nodes, and listens on `listen`.
 ///
 /// # Errors
 /// If the node cannot start.
@@ -208,7 +208,8 @@ pub async fn serve(
     serve_guarded(id, dir, cluster, members, listen, size, &NodeAccess::default()).await
 }
 
-/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a partition.
+/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a
+/// partition.
 pub(crate) async fn serve_guarded(
     id: u64,
     dir: &Path,

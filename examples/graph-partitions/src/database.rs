@@ -1,4 +1,5 @@
-//! The whole graph: finds the partition of a vertex, on this node or on another one, and walks over several partitions.
+//! The whole graph: finds the partition of a vertex, on this node or on another one, and walks over several
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,8 +43,8 @@ impl Database {
         }
     }
 
-    /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an error, some of them
-    /// may be; it is safe to repeat them all.
+    /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an
+    /// error, some of them may be; it is safe to repeat them all.
     pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), String> {
         let plan = self.plan().await?;
         let mut by_partition: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
@@ -64,8 +65,8 @@ impl Database {
         self.request(partition, &Request::Ask { query, stale }).await
     }
 
-    /// Sends a request to the partition, on this node, if it has a replica, or else on another one that has. Tries again until
-    /// this succeeds or takes too long.
+    /// Sends a request to the partition, on this node, if it has a replica, or else on another one that has.
+    /// Tries again until this succeeds or takes too long.
     async fn request(&self, partition: u64, request: &Request) -> Result<Answer, String> {
         let end = Instant::now() + PATIENCE;
         let mut attempt = 0;
@@ -155,8 +156,8 @@ impl Database {
         Ok(self.links([vertex.into()], direction, stale).await?.pop().flatten())
     }
 
-    /// All vertices that can be reached in at most `hops` steps, with the number of steps. Each partition is read as it is when
-    /// the walk comes to it, so the result is no snapshot of the whole graph.
+    /// All vertices that can be reached in at most `hops` steps, with the number of steps. Each partition is
+    /// read as it is when the walk comes to it, so the result is no snapshot of the whole graph.
     pub(crate) async fn reach(
         &self,
         vertex: &str,

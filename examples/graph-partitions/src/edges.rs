@@ -1,5 +1,5 @@
-//! Edge lists: a line for each edge, with its beginning, its end and, if there is one, its label, separated by tabs or, where
-//! there is no tab, by spaces. Lines that begin with `#` are comments.
+//! Edge lists: a line for each edge, with its beginning, its end and, if there is one, its label, separated
+//! by tabs or, where there is no tab, by spaces. Lines that begin with `#` are comments.
 
 use std::sync::Arc;
 
@@ -43,8 +43,8 @@ pub fn parse(text: &str) -> Result<Vec<Change>, String> {
     Ok(changes)
 }
 
-/// The dependencies of Debian packages as an edge list, from what `apt-cache dumpavail` prints. Alternatives are edges of their
-/// own; versions are left out.
+/// The dependencies of Debian packages as an edge list, from what `apt-cache dumpavail` prints. Alternatives
+/// are edges of their own; versions are left out.
 pub fn of_packages(control: &str) -> String {
     let (mut edges, mut package) = (String::new(), "");
     for line in control.lines() {

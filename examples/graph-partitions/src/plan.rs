@@ -29,7 +29,8 @@ pub enum Stage {
     /// The first of the nodes is to create the group.
     #[default]
     Planned,
-    /// The group exists. From now on it is only joined: a node that has lost its disk must not create it again.
+    /// The group exists. From now on it is only joined: a node that has lost its disk must not create it
+    /// again.
     Created,
     /// All planned nodes have been voters at some time. The partition accepts data only from then on.
     Complete,

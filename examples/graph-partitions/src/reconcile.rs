@@ -40,7 +40,8 @@ pub(crate) async fn run(node: Node<State>, size: DatabaseSize) {
         if compared.as_ref() == Some(&present) {
             continue;
         }
-        // A node with a new directory applies the plan from its beginning, and must not create what was planned long ago.
+        // A node with a new directory applies the plan from its beginning, and must not create what was
+        // planned long ago.
         let creates =
             node.peek(|state| state.plan.partitions.values().any(|place| place.stage == Stage::Planned));
         if creates && node.raft_node().confirm_read(Consistency::Linearizable).await.is_err() {
@@ -112,7 +113,8 @@ async fn reached(node: &Node<State>, partition: u64, stage: Stage) -> Result<(),
     node.write(Command::Plan(change)).await.map_err(|error| error.to_string())
 }
 
-/// If this node leads the partition: removes members that are not planned, and hands over to the planned leader.
+/// If this node leads the partition: removes members that are not planned, and hands over to the planned
+/// leader.
 async fn lead_as_planned(
     node: &Node<State>,
     group: &Group<State>,

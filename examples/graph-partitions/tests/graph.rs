@@ -1,4 +1,5 @@
-//! Nodes in one process, on real sockets and directories. Every answer must be that of a plain computation in memory.
+//! Nodes in one process, on real sockets and directories. Every answer must be that of a plain computation in
+//! memory.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Real sockets keep real time.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -58,15 +58,17 @@ pub(crate) enum Command {
     Demo(DemoOptions),
     /// Run one node.
     ///
-    /// To form a cluster, start every node with the same --cluster and an empty directory. The cluster forms when all nodes in
-    /// --cluster run. To add a node later, start it with an empty directory and with --join and the address of a member,
-    /// without --cluster. It gets the data and becomes a voter. To restart a node, use the same command again.
+    /// To form a cluster, start every node with the same --cluster and an empty directory. The cluster forms
+    /// when all nodes in --cluster run. To add a node later, start it with an empty directory and with --join
+    /// and the address of a member, without --cluster. It gets the data and becomes a voter. To restart a
+    /// node, use the same command again.
     ///
-    /// Without --tls-cert and --token-file, everybody who reaches the node can read and change all data and the members, and take
-    /// part as a node. With --token-file alone, whoever can read the network can read the token. So use --tls-cert,
-    /// unless you trust everybody in the network.
+    /// Without --tls-cert and --token-file, everybody who reaches the node can read and change all data and
+    /// the members, and take part as a node. With --token-file alone, whoever can read the network can read
+    /// the token. So use --tls-cert, unless you trust everybody in the network.
     ///
-    /// Ctrl-C, SIGTERM and the end of its terminal stop the node in order. With nohup, it runs on when the terminal ends.
+    /// Ctrl-C, SIGTERM and the end of its terminal stop the node in order. With nohup, it runs on when the
+    /// terminal ends.
     #[command(
         override_usage = "raft-kv serve [OPTIONS] --id <ID> --data <DATA> --listen <LISTEN>\n                     \
                                 <--cluster <CLUSTER>|--join <JOIN>>",
@@ -79,24 +81,25 @@ pub(crate) enum Command {
     Get(GetOptions),
     /// List the keys that begin with PREFIX, or all keys.
     ///
-    /// One key on each line, sorted by bytes. Tab, newline, carriage return and backslash are written as \t, \n, \r and \\. The
-    /// list may or may not show keys that are written or deleted while it is read.
+    /// One key on each line, sorted by bytes. Tab, newline, carriage return and backslash are written as \t,
+    /// \n, \r and \\. The list may or may not show keys that are written or deleted while it is read.
     List(ListOptions),
     /// Remove a key.
     Delete(DeleteOptions),
     /// Set a key if it has this version (compare and set).
     ///
-    /// The version of a key is the log index of its last write. `get --with-version` shows it. If the key has another version,
-    /// nothing is changed and the exit code is 4. If an attempt gets no answer, the command tries again. If the key has changed
-    /// then, by the first attempt or by another write, the outcome is unknown and the exit code is 3.
+    /// The version of a key is the log index of its last write. `get --with-version` shows it. If the key has
+    /// another version, nothing is changed and the exit code is 4. If an attempt gets no answer, the command
+    /// tries again. If the key has changed then, by the first attempt or by another write, the outcome is
+    /// unknown and the exit code is 3.
     Cas(CasOptions),
     /// Write many keys from a file or standard input.
     ///
-    /// Every key is written with its last value in the input. A write without an answer is sent again until it is acknowledged,
-    /// because the same value may be written twice.
+    /// Every key is written with its last value in the input. A write without an answer is sent again until
+    /// it is acknowledged, because the same value may be written twice.
     ///
-    /// The file may be in UTF-8, or in UTF-16 with a byte-order mark. Blank lines are skipped. Values keep their spaces. If a line
-    /// is not understood, nothing is written.
+    /// The file may be in UTF-8, or in UTF-16 with a byte-order mark. Blank lines are skipped. Values keep
+    /// their spaces. If a line is not understood, nothing is written.
     Import(ImportOptions),
     /// Print all keys and values of one node, as import reads them.
     ///
@@ -106,8 +109,9 @@ pub(crate) enum Command {
     Operator(openraft_ctl::Commands),
     /// Put load on the cluster and measure it.
     ///
-    /// Each client has one operation under way. Prints the operations per second and how long the answered ones took. An
-    /// operation is an error if it certainly had no effect, and unknown if it may have had one. Neither is sent again.
+    /// Each client has one operation under way. Prints the operations per second and how long the answered
+    /// ones took. An operation is an error if it certainly had no effect, and unknown if it may have had one.
+    /// Neither is sent again.
     Bench(BenchOptions),
 }
 
@@ -196,10 +200,11 @@ pub(crate) struct DeleteOptions {
 pub(crate) enum InputFormat {
     /// A line for each key: `key<TAB>value`, or `key value`; \\, \t, \n, \r and \xHH are escapes.
     Lines,
-    /// {"key": "city", "value": "Oslo"} is one pair, {"city": "Oslo", "zip": "0150"} are two; one object a line, or a
-    /// list of objects.
+    /// {"key": "city", "value": "Oslo"} is one pair, {"city": "Oslo", "zip": "0150"} are two; one object a
+    /// line, or a list of objects.
     Json,
-    /// Columns named `key` and `value` by a first line, or two columns without names; also with semicolons or tabs.
+    /// Columns named `key` and `value` by a first line, or two columns without names; also with semicolons or
+    /// tabs.
     Csv,
     /// Stanzas with Package and Version, as `apt-cache dumpavail` prints them.
     Dpkg,
@@ -268,19 +273,19 @@ pub(crate) struct ServeOptions {
     /// How often the leader sends heartbeats, in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub(crate) heartbeat_ms: u64,
-    /// The shortest election timeout, in milliseconds. Without a heartbeat for this time, a follower becomes a candidate. Each time, the
-    /// timeout is drawn at random.
+    /// The shortest election timeout, in milliseconds. Without a heartbeat for this time, a follower becomes
+    /// a candidate. Each time, the timeout is drawn at random.
     #[arg(long, default_value_t = 500)]
     pub(crate) election_min_ms: u64,
     /// The longest election timeout, in milliseconds.
     #[arg(long, default_value_t = 1000)]
     pub(crate) election_max_ms: u64,
-    /// The priority of this node in elections, from 0 to 3. When the leader is lost, the nodes with the highest priority become
-    /// candidates first.
+    /// The priority of this node in elections, from 0 to 3. When the leader is lost, the nodes with the
+    /// highest priority become candidates first.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(0..=3))]
     pub(crate) election_priority: u8,
-    /// Answer reads with ?consistency=lease without asking the other nodes. Use this only if you trust all clocks: after a machine
-    /// was suspended, or a virtual machine was moved, it may return old values.
+    /// Answer reads with ?consistency=lease without asking the other nodes. Use this only if you trust all
+    /// clocks: after a machine was suspended, or a virtual machine was moved, it may return old values.
     #[arg(long)]
     pub(crate) lease_reads: bool,
     /// How much memory entries of the log may take, in MiB. If they need more, writes are refused.
@@ -301,14 +306,15 @@ pub(crate) struct ServeOptions {
     /// Take a snapshot after this many MiB of entries. 0 turns this off.
     #[arg(long, default_value_t = 64)]
     pub(crate) snapshot_every_mb: u64,
-    /// Take a snapshot this many seconds after the first entry that the last one does not have. 0 turns this off.
+    /// Take a snapshot this many seconds after the first entry that the last one does not have. 0 turns this
+    /// off.
     #[arg(long, default_value_t = 0)]
     pub(crate) snapshot_interval_s: u64,
     /// How many MiB of snapshots the node sends to other nodes in a second. 0 means no limit.
     #[arg(long, default_value_t = 100)]
     pub(crate) snapshot_send_mb: u64,
-    /// How many more MiB of the log may stay for a follower that is further behind. If this is not enough, the follower gets a
-    /// snapshot.
+    /// How many more MiB of the log may stay for a follower that is further behind. If this is not enough,
+    /// the follower gets a snapshot.
     #[arg(long, default_value_t = 64)]
     pub(crate) purge_pin_mb: u64,
     /// The log keeps nothing for a follower that was away for more than this many seconds.
@@ -317,8 +323,8 @@ pub(crate) struct ServeOptions {
     /// How long a request may wait for a leader and for its commit, in milliseconds.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) write_timeout_ms: u64,
-    /// How many connections of clients and peers may be open at the same time. By default, this depends on the limit of open
-    /// files.
+    /// How many connections of clients and peers may be open at the same time. By default, this depends on
+    /// the limit of open files.
     #[arg(long, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(16..=1_000_000))]
     pub(crate) max_connections: Option<usize>,
     /// Stop when standard input ends: how the demo stops its nodes, and why none outlives it.
@@ -368,7 +374,8 @@ pub(crate) struct DemoOptions {
     /// The directory for the data and logs of the three nodes.
     #[arg(long, default_value = "raft-kv-demo")]
     pub(crate) dir: PathBuf,
-    /// The port of the first node; the others use the next ones. By default, 7101, or the port that this directory had before.
+    /// The port of the first node; the others use the next ones. By default, 7101, or the port that this
+    /// directory had before.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_533))]
     pub(crate) base_port: Option<u16>,
 }

@@ -1,4 +1,5 @@
-//! This program's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
+//! This program's decoders as plain functions, for property tests and fuzzing: see
+//! `openraft_adapters::fuzzing`.
 
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -150,7 +151,8 @@ fn answer(input: &[u8]) -> Result<Vec<u8>, String> {
         b'1' => text(&json::<WriteAnswer>(body)?),
         b'2' => {
             let mut status: NodeStatus = json(body)?;
-            // Clients only pass the details on, and some JSON numbers change when they are read and written again.
+            // Clients only pass the details on, and some JSON numbers change when they are read and written
+            // again.
             status.details.clear();
             text(&status)
         }
@@ -254,8 +256,8 @@ const IMPORT: Decoder = Decoder {
     memory_per_byte: 200,
 };
 
-/// The input is a letter for the format, followed by the file to import. If the format is recognised, the pairs are
-/// written as lines.
+/// The input is a letter for the format, followed by the file to import. If the format is recognised, the
+/// pairs are written as lines.
 fn import(input: &[u8]) -> Result<Vec<u8>, String> {
     let (&which, text) = input.split_first().ok_or("no input")?;
     let format = match which {

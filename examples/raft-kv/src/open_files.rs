@@ -8,8 +8,8 @@ const OTHER_FILES: u64 = 64;
 /// With more connections, their buffers would take the memory that entries need.
 const MAX_CONNECTIONS: u64 = 16_384;
 
-/// Raises the soft limit on open files, which is often 1,024, as far as the hard limit allows. Returns how many
-/// connections there may be.
+/// Raises the soft limit on open files, which is often 1,024, as far as the hard limit allows. Returns how
+/// many connections there may be.
 pub(crate) fn make_room_for_connections() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();

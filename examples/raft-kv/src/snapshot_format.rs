@@ -1,5 +1,5 @@
-//! The format of a snapshot: a version, the last log index, the number of keys, then one record for each key in order.
-//! The store adds checksums and the length.
+//! The format of a snapshot: a version, the last log index, the number of keys, then one record for each key
+//! in order. The store adds checksums and the length.
 
 use std::io::{self, Read};
 use std::sync::Arc;

@@ -33,18 +33,20 @@ pub enum Reply {
     OtherVersion { current: u64 },
 }
 
-/// The version of a key that does not exist. No write has this index, because entry 0 is the first membership.
+/// The version of a key that does not exist. No write has this index, because entry 0 is the first
+/// membership.
 pub(crate) const NO_VERSION: u64 = 0;
 
-/// A value and its version: the index of the log entry that wrote it, the same on every node, and never the same twice.
+/// A value and its version: the index of the log entry that wrote it, the same on every node, and never the
+/// same twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
     pub value: Bytes,
     pub version: u64,
 }
 
-/// The keys and values. Cloning takes constant time, because clones share the tree and copy only the parts that change.
-/// So a snapshot or an export is written from a clone while entries are applied to the original.
+/// The keys and values. Cloning takes constant time, because clones share the tree and copy only the parts
+/// that change. So a snapshot or an export is written from a clone while entries are applied to the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvState {
     entries: OrdMap<Arc<str>, Versioned>,

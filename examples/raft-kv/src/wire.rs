@@ -57,10 +57,11 @@ pub(crate) enum Consistency {
     /// It sees every write that was acknowledged before it began. The client asks the leader.
     #[default]
     Linearizable,
-    /// The same, without a round of messages while the leader has a lease. This trusts clocks. Unless the leader runs
-    /// with --lease-reads, it is `linearizable`.
+    /// The same, without a round of messages while the leader has a lease. This trusts clocks. Unless the
+    /// leader runs with --lease-reads, it is `linearizable`.
     Lease,
-    /// The same, but the client asks any node. That node asks the leader what is committed, and applies it first.
+    /// The same, but the client asks any node. That node asks the leader what is committed, and applies it
+    /// first.
     Follower,
     /// It sees what the node that is asked has applied, which may be old.
     Stale,

@@ -1,4 +1,5 @@
-//! This program's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
+//! This program's decoders as plain functions, for property tests and fuzzing: see
+//! `openraft_adapters::fuzzing`.
 
 use bytes::Bytes;
 use openraft_node::adapters::codec;

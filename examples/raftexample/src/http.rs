@@ -74,8 +74,8 @@ async fn answer(
         Err(error) => return ApiError(error.status(), error.to_string()).into_response(),
     };
     let answered = match method {
-        // This program has no pages. A browser sends the `POST` of any other page without asking, and every method
-        // of a page whose name now points to this node (DNS rebinding).
+        // This program has no pages. A browser sends the `POST` of any other page without asking, and every
+        // method of a page whose name now points to this node (DNS rebinding).
         Method::PUT | Method::POST | Method::DELETE if headers.contains_key(ORIGIN) => {
             Err(ApiError(StatusCode::FORBIDDEN, "a web page may change nothing here".to_owned()))
         }

@@ -1,4 +1,5 @@
-//! The decoders of this crate as plain functions, for property tests and fuzzing. See `openraft_adapters::fuzzing`.
+//! The decoders of this crate as plain functions, for property tests and fuzzing. See
+//! `openraft_adapters::fuzzing`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -72,8 +73,8 @@ const LOG_FILE: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-/// A start on records that have correct checksums and stamps, and any content: headers, rounds, outlines, states of groups,
-/// places of entries.
+/// A start on records that have correct checksums and stamps, and any content: headers, rounds, outlines,
+/// states of groups, places of entries.
 const LOG_ROUNDS: Decoder = Decoder {
     name: "log_rounds",
     decode: |input| read_all(sealed(input)?).map(|()| input.to_vec()),
@@ -185,7 +186,8 @@ fn unsealed(file: &[u8]) -> Vec<u8> {
     unsealed.collect()
 }
 
-/// Files with these records. Each header begins another one. A record gets its checksum if it has zeros in that place.
+/// Files with these records. Each header begins another one. A record gets its checksum if it has zeros in
+/// that place.
 fn sealed(input: &[u8]) -> Result<Arc<Files>, String> {
     let mut segments: Vec<(Seed, u32, Buffer)> = Vec::new();
     for (mut bytes, body) in records(input) {

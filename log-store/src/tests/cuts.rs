@@ -1,5 +1,6 @@
-//! Power failures at random moments of random histories. Whatever subset of the unsynced writes survives, a start finds all
-//! that was acknowledged, and of the round that was under way either everything or nothing. No cut marks the store.
+//! Power failures at random moments of random histories. Whatever subset of the unsynced writes survives, a
+//! start finds all that was acknowledged, and of the round that was under way either everything or nothing.
+//! No cut marks the store.
 //!
 //! The usual tests make a few hundred cuts. This makes 10,000:
 //!

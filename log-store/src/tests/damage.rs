@@ -16,8 +16,8 @@ use crate::record::HEAD;
 use crate::sectors::{BLOCK, SECTOR};
 use crate::writer::Writer;
 
-/// Writes a log of one group that ends in the middle of a segment. Returns what it holds, and the numbers of the files of
-/// the newest segment and of an older one.
+/// Writes a log of one group that ends in the middle of a segment. Returns what it holds, and the numbers of
+/// the files of the newest segment and of an older one.
 pub(super) fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
     let mut writer = start(disk, 1).unwrap();
     let mut model = Model::default();
@@ -42,7 +42,8 @@ pub(super) fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
     writer.shared.groups.lock().entry(7).or_insert_with(|| Group::new(7)).clone()
 }
 
-/// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns these.
+/// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns
+/// these.
 pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
     let state = group.state.lock().to_log_state().unwrap();
     let last = model.entries.last().map(|(log_id, _)| *log_id).or(model.purged);
@@ -87,7 +88,8 @@ fn a_changed_bit_in_the_newest_segment_costs_no_more_than_the_entries_of_one_rec
 fn a_lost_sector_costs_only_entries_if_the_outline_of_its_round_is_elsewhere() {
     let disk = MemoryDisk::new(2);
     let (model, newest, _) = written(&disk);
-    // The last three rounds share the last sector or two. If it is lost, they look like rounds that were never written.
+    // The last three rounds share the last sector or two. If it is lost, they look like rounds that were
+    // never written.
     for sector in 0..4 {
         let copy = disk.copy();
         copy.change(newest, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));

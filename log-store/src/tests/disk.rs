@@ -1,7 +1,7 @@
 //! A disk in memory that can lose its power.
 //!
-//! After a power failure, any subset of the unsynced writes is there, cut into units of 512 or 4096 bytes, and any subset of
-//! the files that were created or removed since the directory was last synced.
+//! After a power failure, any subset of the unsynced writes is there, cut into units of 512 or 4096 bytes,
+//! and any subset of the files that were created or removed since the directory was last synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

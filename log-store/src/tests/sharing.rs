@@ -1,4 +1,5 @@
-//! Groups that share the log do not disturb each other, and a read that meets a write sees one state of the log.
+//! Groups that share the log do not disturb each other, and a read that meets a write sees one state of the
+//! log.
 
 use openraft_adapters::engine::LogId;
 use openraft_adapters::{RaftLogStorage, flushed};

@@ -103,7 +103,8 @@ fn when_the_last_blocks_are_lost_in_a_power_failure_only_the_newest_round_can_go
     for seed in 0..600 {
         let (disk, mut random) = (MemoryDisk::new(seed), SmallRng::seed_from_u64(seed));
         let (mut relied_on, mut file) = (0, 0);
-        // What a start finds counts as acknowledged too, so the power fails twice: soon after the start, or much later.
+        // What a start finds counts as acknowledged too, so the power fails twice: soon after the start, or
+        // much later.
         let second = if seed % 2 == 0 { 0..6 } else { 6..60 };
         for (tag, operations) in [(1, random.random_range(30..200)), (2, random.random_range(second))] {
             let mut writer = start(&disk, tag).unwrap();

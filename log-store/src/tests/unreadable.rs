@@ -10,7 +10,8 @@ use crate::group::Work;
 use crate::mark::Mark;
 use crate::sectors::{BLOCK, PAYLOAD, SECTOR};
 
-/// Two segments with a round for each entry, which takes more than two blocks. Returns the log and the two files.
+/// Two segments with a round for each entry, which takes more than two blocks. Returns the log and the two
+/// files.
 fn large_entries(disk: &MemoryDisk) -> (Model, [u64; 2]) {
     let (mut writer, mut model) = (start(disk, 1).unwrap(), Model::default());
     writer.sizes = 64 << 10..=64 << 10;

@@ -16,8 +16,8 @@ pub(crate) struct Changes(Arc<SharedChanges>);
 #[derive(Default)]
 struct SharedChanges {
     state: Mutex<ChangesState>,
-    /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation could not be
-    /// repeated.
+    /// Wakes waiters in the order in which they came. Tokio's `watch` uses a random order, so a simulation
+    /// could not be repeated.
     changed: Notify,
 }
 
@@ -63,7 +63,8 @@ impl Changes {
         Ok(Change { changes: self.clone(), group: Some(group) })
     }
 
-    /// Begins a round of upkeep, unless the changes are stopped. It counts as a change, of no particular group.
+    /// Begins a round of upkeep, unless the changes are stopped. It counts as a change, of no particular
+    /// group.
     pub(crate) fn begin_round(&self) -> Option<Change> {
         let mut state = self.state();
         if state.stopped {

@@ -33,8 +33,9 @@ pub(crate) async fn destroy_led<C: RaftTypeConfig>(
     replicas.clear(group, GroupRecord { stage, ..running.identity.record() }).await
 }
 
-/// Notes that the group with the id `ended` has ended, and removes this node's replica of it. Changes nothing unless this node
-/// has or had a replica of that very group. `last_leader` is the replica that has destroyed it, if that one tells.
+/// Notes that the group with the id `ended` has ended, and removes this node's replica of it. Changes nothing
+/// unless this node has or had a replica of that very group. `last_leader` is the replica that has destroyed
+/// it, if that one tells.
 pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,

@@ -64,7 +64,8 @@ where
     replicas.carry_out(group, Box::pin(work)).await
 }
 
-/// Removes the data of a replica that does not run. Returns the record that it had, if the store has not lost it.
+/// Removes the data of a replica that does not run. Returns the record that it had, if the store has not lost
+/// it.
 async fn forget_replica<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,

@@ -28,7 +28,8 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
     }
 }
 
-/// Removes a replica that was refused before any member had admitted it. So the caller may try something else.
+/// Removes a replica that was refused before any member had admitted it. So the caller may try something
+/// else.
 pub(crate) async fn forget_if_never_admitted<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     running: &Arc<Running<C>>,

@@ -1,7 +1,8 @@
 //! `Founder`: creates a group, after it has asked the other members of the cluster whether the group is new.
 //!
-//! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the group or has lost its
-//! disk. It proves nothing, because members that do not answer are passed over. What protects the first group from a twin is its id.
+//! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the
+//! group or has lost its disk. It proves nothing, because members that do not answer are passed over. What
+//! protects the first group from a twin is its id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::peers::has_replica;
 
 /// How long a member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// The same for a member that has not answered lately. So a dead node does not cost a second for each of thousands of groups.
+/// The same for a member that has not answered lately. So a dead node does not cost a second for each of
+/// thousands of groups.
 const SILENT_ANSWER_WITHIN: Duration = Duration::from_millis(100);
 /// How long a member counts as silent.
 const SILENT_FOR: Duration = Duration::from_secs(10);
@@ -30,7 +32,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Founder<C: RaftTypeConfig> {
     /// When the groups of this node were started.
     started: Timestamp,
-    /// The nodes that have lately not said whether they have a new group, and until when they count as silent.
+    /// The nodes that have lately not said whether they have a new group, and until when they count as
+    /// silent.
     silent: Mutex<LiteMap<C::NodeId, Timestamp>>,
 }
 
@@ -54,7 +57,8 @@ impl<C: RaftTypeConfig> Founder<C> {
         replicas.carry_out(group, Box::pin(async move { founder.found(&owned, group).await })).await
     }
 
-    /// Creates the group with this node as its only member, and waits until it leads. Call this in a change of the group.
+    /// Creates the group with this node as its only member, and waits until it leads. Call this in a change
+    /// of the group.
     async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Raft<C>, GroupError> {
         replicas.may_have(group)?;
         if let Some(running) = replicas.running(group) {
@@ -93,7 +97,8 @@ impl<C: RaftTypeConfig> Founder<C> {
         all_pass(asked.collect()).await
     }
 
-    /// Fails if the node `id` has a group with this number. If it is creating one too, the node with the lower id goes on.
+    /// Fails if the node `id` has a group with this number. If it is creating one too, the node with the
+    /// lower id goes on.
     async fn check_with(
         &self,
         replicas: &Replicas<C>,
@@ -123,7 +128,8 @@ impl<C: RaftTypeConfig> Founder<C> {
                 GroupReply::Creating if id < replicas.parts.node_id || env.now() >= end => {
                     return exists("is creating it");
                 }
-                // The other node has the higher id and will give up, unless it asked this node before this call began.
+                // The other node has the higher id and will give up, unless it asked this node before this
+                // call began.
                 GroupReply::Creating => env.sleep(PAUSE).await,
                 _ => return Ok(()),
             }

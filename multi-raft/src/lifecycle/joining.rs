@@ -66,8 +66,8 @@ pub(crate) async fn join<C: RaftTypeConfig>(
     }
 }
 
-/// Fails unless a node at one of these addresses has another group than the one with this number that this node knows to have
-/// ended. That one was a twin then, and the node may join the other.
+/// Fails unless a node at one of these addresses has another group than the one with this number that this
+/// node knows to have ended. That one was a twin then, and the node may join the other.
 async fn check_that_twin_ended<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,

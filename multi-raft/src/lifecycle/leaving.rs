@@ -1,4 +1,5 @@
-//! Gives up a replica with the consent of its group: gets the leader to remove the replica, or to destroy the group.
+//! Gives up a replica with the consent of its group: gets the leader to remove the replica, or to destroy the
+//! group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,8 +84,8 @@ async fn ask_leader<C: RaftTypeConfig>(
     loop {
         // The members may change meanwhile.
         let (mut members, mut asked_now) = (running.others(), None);
-        // Without the id of its group, a replica could take a twin's answer for that of its own group. One that the group
-        // has left behind may leave it, but not end it.
+        // Without the id of its group, a replica could take a twin's answer for that of its own group. One
+        // that the group has left behind may leave it, but not end it.
         if question == GroupQuestion::Leave
             && !without.is_empty()
             && running.identity.record().group_id.is_some()
@@ -174,8 +175,8 @@ async fn ask_to_do<C: RaftTypeConfig>(
     if !leaves || has_left || !matches!(reply, GroupReply::Done { .. }) {
         return Ok(reply);
     }
-    // A leader of release 0.2.0 answers `Done` if it does not know the replica, although another node may lead by now and
-    // count on it. Before it answers the next question, it asks a quorum.
+    // A leader of release 0.2.0 answers `Done` if it does not know the replica, although another node may
+    // lead by now and count on it. Before it answers the next question, it asks a quorum.
     let left = end.since(replicas.parts.env.now());
     Ok(match replicas.peers().ask(member, request(GroupQuestion::StillMember), left).await? {
         GroupReply::NoMember => reply,
@@ -195,7 +196,8 @@ async fn has_twin<C: RaftTypeConfig>(
     matches!(reply, Some(GroupReply::Done { group_id }) if group_id != mine)
 }
 
-/// Asks the group once to remove a replica that has left. Keeps `left` in the table if the request must be repeated.
+/// Asks the group once to remove a replica that has left. Keeps `left` in the table if the request must be
+/// repeated.
 pub(crate) async fn ask_to_leave<C: RaftTypeConfig>(replicas: &Replicas<C>, left: LeftReplica<C>) {
     let LeftReplica { group, group_id, replica, .. } = left;
     let request = replicas.peers().question(group, group_id, replica, GroupQuestion::Leave);

@@ -1,6 +1,7 @@
 //! What a node does with its replicas on request: it creates, joins, leaves, destroys and discards.
 //!
-//! `replicas` is the base: only it starts a replica, or removes data. Each of the other modules is one procedure on top of it.
+//! `replicas` is the base: only it starts a replica, or removes data. Each of the other modules is one
+//! procedure on top of it.
 
 pub(crate) mod changes;
 pub(crate) mod creation;

@@ -1,7 +1,8 @@
 //! `Replicas`: creates, starts, stops and removes replicas, and keeps their records in step with their data.
 //!
-//! A record is written before the data that it describes, and says that the data must go before that is removed. So after a crash
-//! the record tells a start what to do. Data without a record means that the store has lost the record: it is never touched.
+//! A record is written before the data that it describes, and says that the data must go before that is
+//! removed. So after a crash the record tells a start what to do. Data without a record means that the store
+//! has lost the record: it is never touched.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -94,7 +95,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if self.parts.store.is_set_back() { Err(GroupError::SetBack { group }) } else { Ok(()) }
     }
 
-    /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is being removed.
+    /// Waits while this node's replica of the group lacks its snapshot, and while one that has failed is
+    /// being removed.
     pub(crate) async fn wait_until_restored(&self, group: u64) -> Result<(), GroupError> {
         let is_undecided = || {
             let is_changed = self.changes.is_under_way(group);
@@ -107,8 +109,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         Ok(())
     }
 
-    /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other call changes the
-    /// group meanwhile.
+    /// Carries out `work` on a task of its own, so that it is finished even if the caller gives up. No other
+    /// call changes the group meanwhile.
     pub(crate) async fn carry_out<T: Send + 'static>(
         &self,
         group: u64,
@@ -126,8 +128,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         told.await.unwrap_or(Err(GroupError::Stopped))
     }
 
-    /// Like [`carry_out`](Self::carry_out), for a change of a replica that the caller has found before. Changes nothing if that one
-    /// was removed since: another replica of the group may be in its place.
+    /// Like [`carry_out`](Self::carry_out), for a change of a replica that the caller has found before.
+    /// Changes nothing if that one was removed since: another replica of the group may be in its place.
     pub(crate) async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         group: u64,
@@ -244,8 +246,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.lock().note_stopped(running.group);
     }
 
-    /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`, starts it again and
-    /// returns it. One of its requests to join may have arrived late. Then it may have a vote, which the group needs.
+    /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`,
+    /// starts it again and returns it. One of its requests to join may have arrived late. Then it may have a
+    /// vote, which the group needs.
     pub(crate) async fn remove_unless_admitted(
         &self,
         running: &Running<C>,

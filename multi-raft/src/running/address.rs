@@ -10,8 +10,8 @@ use crate::parts::MultiParts;
 use crate::running::join_requests::JoinRequester;
 use crate::running::replica::Running;
 
-/// Tells a group the present address of this node, if the membership has another one. Gives up after an error; the next
-/// call tries again.
+/// Tells a group the present address of this node, if the membership has another one. Gives up after an
+/// error; the next call tries again.
 pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &MultiParts<C>, running: &Running<C>) {
     let me = running.identity.replica();
     let known = {

@@ -1,9 +1,9 @@
 //! `Arrival`: how a replica becomes a member of its group, and learns the group's id.
 //!
-//! It asks the members until one answers that it was admitted. The log may come before that answer, and everybody who could give
-//! it may leave the group. Then a committed entry that admits the replica takes the place of the answer, if its requests have named
-//! the group. If they have not, and the replica comes to lead, it asks the members that there are now. If none of them knows the id
-//! either, it draws another one.
+//! It asks the members until one answers that it was admitted. The log may come before that answer, and
+//! everybody who could give it may leave the group. Then a committed entry that admits the replica takes the
+//! place of the answer, if its requests have named the group. If they have not, and the replica comes to
+//! lead, it asks the members that there are now. If none of them knows the id either, it draws another one.
 
 use std::pin::pin;
 use std::sync::Arc;

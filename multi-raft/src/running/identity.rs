@@ -1,4 +1,5 @@
-//! `GroupIdentity`: the identity of one replica, as `openraft-core` asks for it when the replica joins its group.
+//! `GroupIdentity`: the identity of one replica, as `openraft-core` asks for it when the replica joins its
+//! group.
 
 use std::sync::Arc;
 

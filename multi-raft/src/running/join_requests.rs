@@ -1,8 +1,9 @@
 //! `JoinRequester`: sends the requests of a replica that wants to be admitted, and judges the answers.
 //!
-//! The nodes that it asks may have different groups with the same number. If two of these admitted the replica, both would count on
-//! it. So it first asks for the id of the group, records it, and names it in every request, also after a restart. Only members of
-//! release 0.2.0 do not say the id: requests that have begun with one of those name none.
+//! The nodes that it asks may have different groups with the same number. If two of these admitted the
+//! replica, both would count on it. So it first asks for the id of the group, records it, and names it in
+//! every request, also after a restart. Only members of release 0.2.0 do not say the id: requests that have
+//! begun with one of those name none.
 
 use std::sync::{Arc, OnceLock};
 
@@ -104,7 +105,8 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         }
     }
 
-    /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the replica.
+    /// What the answer of `member` means for the replica. A refusal ends its requests, and may end the
+    /// replica.
     async fn judge(
         &self,
         member: &C::Node,
@@ -150,8 +152,9 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
         }
     }
 
-    /// Whether a node that this replica knows has a group with this number, other than those that are `ruled_out`. If the replica has
-    /// a log or has named its group, a node that does not say counts as having one.
+    /// Whether a node that this replica knows has a group with this number, other than those that are
+    /// `ruled_out`. If the replica has a log or has named its group, a node that does not say counts as
+    /// having one.
     async fn may_live(
         &self,
         request: &GroupRequest<C::NodeId, C::Node>,

@@ -1,4 +1,5 @@
-//! `Running`: a replica that was started. `LeftReplica`: what is remembered of it after it has left its group.
+//! `Running`: a replica that was started. `LeftReplica`: what is remembered of it after it has left its
+//! group.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -72,8 +73,8 @@ impl<C: RaftTypeConfig> Running<C> {
         self.raft.metrics().borrow().removed
     }
 
-    /// Whether this replica and its group disagree about what was written. It may have entries that no other one has, so its data
-    /// stays when it is removed.
+    /// Whether this replica and its group disagree about what was written. It may have entries that no other
+    /// one has, so its data stays when it is removed.
     pub(crate) fn may_be_last_copy(&self) -> bool {
         let misfit = self.raft.metrics().borrow().misfit;
         matches!(misfit, Some(Misfit::SetBack | Misfit::LostVote | Misfit::Contradicted))
@@ -105,7 +106,8 @@ impl<C: RaftTypeConfig> Running<C> {
         membership.nodes().get(&me.node_id).filter(|_| membership.knows(&me)).map(|member| member.admitted)
     }
 
-    /// Whether neither an answer nor its log has told this replica that it was admitted. Either may come without the other.
+    /// Whether neither an answer nor its log has told this replica that it was admitted. Either may come
+    /// without the other.
     pub(crate) fn was_never_admitted(&self) -> bool {
         self.identity.record().group_id.is_none() && self.admitted().is_none()
     }
@@ -135,8 +137,8 @@ impl<C: RaftTypeConfig> Running<C> {
         }
     }
 
-    /// The committed membership, after a quorum has confirmed that this replica leads. A leader at rest may have been replaced
-    /// minutes ago, and then does not know whom its successor has admitted.
+    /// The committed membership, after a quorum has confirmed that this replica leads. A leader at rest may
+    /// have been replaced minutes ago, and then does not know whom its successor has admitted.
     pub(crate) async fn confirmed_membership(
         &self,
     ) -> Result<Arc<StoredMembershipOf<C>>, GroupReply<C::Node>> {
@@ -157,8 +159,8 @@ impl<C: RaftTypeConfig> Running<C> {
         }
     }
 
-    /// Removes the members that are `gone`, if this replica leads the group. Returns their addresses, or the answer that says why
-    /// they may still be members.
+    /// Removes the members that are `gone`, if this replica leads the group. Returns their addresses, or the
+    /// answer that says why they may still be members.
     pub(crate) async fn remove_members(
         &self,
         gone: impl Fn(ReplicaOf<C>) -> bool,
@@ -189,8 +191,9 @@ impl<C: RaftTypeConfig> Running<C> {
     }
 }
 
-/// A replica that has left. Its request to leave is repeated for a while: one of its requests to join may arrive late and make it a
-/// member again, although its data is gone. The group would then keep a member that never answers.
+/// A replica that has left. Its request to leave is repeated for a while: one of its requests to join may
+/// arrive late and make it a member again, although its data is gone. The group would then keep a member that
+/// never answers.
 pub(crate) struct LeftReplica<C: RaftTypeConfig> {
     pub(crate) group: u64,
     pub(crate) group_id: Option<ClusterId>,

@@ -1,4 +1,5 @@
-//! Starts one replica: gives its core the parts of the group, and then founds the group or begins to ask for admission.
+//! Starts one replica: gives its core the parts of the group, and then founds the group or begins to ask for
+//! admission.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::running::identity::GroupIdentity;
 use crate::running::join_requests::{JoinAttempts, JoinRequester};
 use crate::running::replica::Running;
 
-/// Why the replica that has created a group does not start with an empty log. It would be a second group with the same id.
+/// Why the replica that has created a group does not start with an empty log. It would be a second group with
+/// the same id.
 const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
                                       this one a new store with `raftctl member replace`";
 
@@ -54,8 +56,8 @@ pub(crate) fn core_parts<C: RaftTypeConfig>(
     })
 }
 
-/// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to ask for admission.
-/// Otherwise it shares `arrived` with the other members.
+/// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to
+/// ask for admission. Otherwise it shares `arrived` with the other members.
 pub(crate) async fn finish_start<C: RaftTypeConfig>(
     parts: &MultiParts<C>,
     group: u64,
@@ -87,8 +89,8 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
 
     let asked = Arc::<JoinAttempts>::default();
     let arrival = match stage {
-        // The log may have arrived before the answer. Until that one is recorded, the entry that admits this replica may not be
-        // committed, and may be lost with the leader.
+        // The log may have arrived before the answer. Until that one is recorded, the entry that admits this
+        // replica may not be committed, and may be lost with the leader.
         GroupStage::Joined { members, promote }
             if joins && (!raft.is_initialized() || identity.record().group_id.is_none()) =>
         {

@@ -35,8 +35,8 @@ pub(crate) fn failure<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Fat
 }
 
 impl<C: RaftTypeConfig> GroupReplica<C> {
-    /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The next start of the node
-    /// starts it again.
+    /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The
+    /// next start of the node starts it again.
     pub fn failure(&self) -> Option<Fatal> {
         failure(&self.raft.metrics().borrow())
     }
@@ -57,8 +57,8 @@ impl<C: RaftTypeConfig> GroupReplica<C> {
 pub enum GroupStatus<C: RaftTypeConfig> {
     /// A replica that was started. It may have [failed](GroupReplica::failure) since.
     Running(GroupReplica<C>),
-    /// A replica that could not be started, or whose data could not be removed. If it only lacks its snapshot, the node keeps
-    /// asking the other members for one.
+    /// A replica that could not be started, or whose data could not be removed. If it only lacks its
+    /// snapshot, the node keeps asking the other members for one.
     Failed {
         /// The cause.
         reason: String,

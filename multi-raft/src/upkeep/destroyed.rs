@@ -6,8 +6,8 @@ use openraft_engine::Replica;
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::ANSWER_WITHIN;
 
-/// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked once in a call,
-/// and not again if it has left the cluster.
+/// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked
+/// once in a call, and not again if it has left the cluster.
 pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>) {
     let destroyed: Vec<_> =
         replicas.lock().destroyed.iter().map(|(group, record)| (*group, record.clone())).collect();

@@ -1,6 +1,6 @@
-//! Lets idle groups take a snapshot and purge their logs, if these keep old parts of the node's store in use. A group that gets no
-//! more writes never reaches its own limits for a snapshot. With thousands of such groups, their entries would fill the disk, and
-//! every start would apply them again.
+//! Lets idle groups take a snapshot and purge their logs, if these keep old parts of the node's store in use.
+//! A group that gets no more writes never reaches its own limits for a snapshot. With thousands of such
+//! groups, their entries would fill the disk, and every start would apply them again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,9 +10,11 @@ use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
 use crate::lifecycle::replicas::Replicas;
 
-/// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry since the last time.
+/// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry
+/// since the last time.
 const CHECK_EVERY: u64 = 30;
-/// After how many checks it is tried again, if the log is still old: a follower may have needed it, or the snapshot has failed.
+/// After how many checks it is tried again, if the log is still old: a follower may have needed it, or the
+/// snapshot has failed.
 const RETRY_AFTER: u64 = 120;
 /// How many groups build such a snapshot at the same time.
 const AT_ONCE: usize = 16;
@@ -82,8 +84,8 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
         {
             let Some(running) = replicas.running(group) else { continue };
             let applied = running.raft.metrics().borrow().applied;
-            // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what the present one
-            // covers is purged.
+            // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what
+            // the present one covers is purged.
             let present = replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
             let pays = matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes));
             let begun = pays && running.raft.trigger().snapshot().await == Ok(true);

@@ -1,5 +1,5 @@
-//! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups; without this, they
-//! would go on doing so.
+//! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups;
+//! without this, they would go on doing so.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::concurrent::for_each;
 use crate::lifecycle::replicas::Replicas;
 use crate::placement::preferred_leader;
 
-/// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from getting
-/// its groups back each time.
+/// How long a node leads a group before it hands over by itself. This keeps a node that fails repeatedly from
+/// getting its groups back each time.
 const STAYS: Duration = Duration::from_secs(300);
 
 /// Since when this node leads a group, and under which vote.
@@ -47,7 +47,8 @@ impl<C: RaftTypeConfig> Leading<C> {
 /// A group that this node leads, and the node that should lead it.
 type Misplaced<C> = (u64, Raft<C>, <C as RaftTypeConfig>::NodeId);
 
-/// The groups that this node leads although another voter should, which answers, can be dialled and has the whole log.
+/// The groups that this node leads although another voter should, which answers, can be dialled and has the
+/// whole log.
 fn find_misplaced<C: RaftTypeConfig>(replicas: &Replicas<C>) -> Vec<Misplaced<C>> {
     let undialled = (replicas.parts.undialled)();
     let groups = replicas.lock();

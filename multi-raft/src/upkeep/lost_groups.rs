@@ -1,8 +1,8 @@
 //! `LostGroups`: asks the members of groups with which this node has lost touch.
 //!
-//! A replica that has no leader asks whether it is still a member. While it did not run, the group may have removed it. If all
-//! members that it knows have left since, or the group was destroyed, nobody tells it. Then it asks the other nodes of the
-//! cluster too.
+//! A replica that has no leader asks whether it is still a member. While it did not run, the group may have
+//! removed it. If all members that it knows have left since, or the group was destroyed, nobody tells it.
+//! Then it asks the other nodes of the cluster too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::lifecycle::replicas::Replicas;
 use crate::running::arrival::Standing;
 use crate::upkeep::survey::SurveyCache;
 
-/// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next numbers.
+/// How many replicas without a leader ask in a round. In the next one, it is the turn of those with the next
+/// numbers.
 const ASK_AT_ONCE: usize = 64;
 
 #[derive(Default)]
@@ -39,8 +40,8 @@ impl LostGroups {
         self.doubted.lock().extend(groups);
     }
 
-    /// Starts a task that asks the members of groups with which this node has lost touch, unless the last one still runs. Members
-    /// that do not answer must not delay the caller.
+    /// Starts a task that asks the members of groups with which this node has lost touch, unless the last one
+    /// still runs. Members that do not answer must not delay the caller.
     pub(super) fn check_lost_groups<C: RaftTypeConfig>(
         self: &Arc<Self>,
         replicas: &Arc<Replicas<C>>,
@@ -63,9 +64,9 @@ impl LostGroups {
         });
     }
 
-    /// Removes the replicas that have no leader because they are no members any more, or their group has ended. A replica that
-    /// was away still names the leader that it knew before. So the replicas of the `doubted` groups ask too, and those whose log
-    /// excludes the leader or themselves.
+    /// Removes the replicas that have no leader because they are no members any more, or their group has
+    /// ended. A replica that was away still names the leader that it knew before. So the replicas of the
+    /// `doubted` groups ask too, and those whose log excludes the leader or themselves.
     async fn check_leaderless<C: RaftTypeConfig>(
         &self,
         replicas: &Arc<Replicas<C>>,

@@ -1,4 +1,5 @@
-//! What a node does for its groups by itself. Four tasks each make a round every second, and end with the groups.
+//! What a node does for its groups by itself. Four tasks each make a round every second, and end with the
+//! groups.
 
 mod destroyed;
 mod idle_logs;
@@ -32,7 +33,8 @@ const TELL_EVERY: u64 = 5;
 /// How often it looks for groups that another node should lead, in rounds.
 const SPREAD_EVERY: u64 = 10;
 
-/// Starts the tasks. They keep `surveys` up to date, and say in `disk_is_stuck` whether a write of the store takes too long.
+/// Starts the tasks. They keep `surveys` up to date, and say in `disk_is_stuck` whether a write of the store
+/// takes too long.
 pub(crate) fn spawn<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     surveys: Arc<SurveyCache<C>>,

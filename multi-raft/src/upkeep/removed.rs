@@ -28,7 +28,8 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
                 tracing::info!(group, "this replica was removed from its group, and its data is removed");
                 return owned.remove(&running, GroupStage::Removed).await;
             }
-            // Before it stopped, a leader may have admitted it again, and it may have acknowledged entries since.
+            // Before it stopped, a leader may have admitted it again, and it may have acknowledged entries
+            // since.
             drop(running);
             owned.run(group, record).await.map(drop)
         };

@@ -1,7 +1,7 @@
 //! Starts replicas that have lost their snapshot, as soon as another member sends one.
 //!
-//! The node's start must not wait for this. A node serves its peers only after it has started, so nodes that lack the snapshots of
-//! different groups would wait for each other.
+//! The node's start must not wait for this. A node serves its peers only after it has started, so nodes that
+//! lack the snapshots of different groups would wait for each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::upkeep::round::UpkeepRound;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take minutes to arrive.
+/// Starts the task, which ends with the groups. It is apart from the main task, because a snapshot may take
+/// minutes to arrive.
 pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     let (weak, env) = (Arc::downgrade(replicas), replicas.parts.env.clone());
     replicas.parts.env.spawn("group-restoring", async move {

@@ -1,5 +1,5 @@
-//! Hands over the groups that this node leads when its disk is stuck. An idle leader writes nothing, so it would notice this only
-//! at its next write, which would then wait for the whole stall timeout.
+//! Hands over the groups that this node leads when its disk is stuck. An idle leader writes nothing, so it
+//! would notice this only at its next write, which would then wait for the whole stall timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,8 @@ use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::SurveyCache;
 
-/// Starts the task, which ends with the groups. It is apart from the main task, because that may itself wait for the disk.
+/// Starts the task, which ends with the groups. It is apart from the main task, because that may itself wait
+/// for the disk.
 pub(super) fn spawn<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     surveys: Arc<SurveyCache<C>>,
@@ -61,7 +62,8 @@ impl DiskWatch {
         for some in led.chunks(AT_ONCE) {
             let attempts = some.iter().map(|running| hand_over(replicas, &running.raft).boxed()).collect();
             let has_moved = any_succeeds(attempts).await;
-            // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at least serve reads.
+            // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at
+            // least serve reads.
             if !has_moved || replicas.parts.store.unfinished_write() != write {
                 break;
             }

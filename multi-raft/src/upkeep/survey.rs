@@ -1,5 +1,5 @@
-//! `Survey`: which groups of this node need which upkeep. The node reads the metrics of all its groups only after one of them has
-//! changed. So idle groups cost no work each second.
+//! `Survey`: which groups of this node need which upkeep. The node reads the metrics of all its groups only
+//! after one of them has changed. So idle groups cost no work each second.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,8 @@ use crate::running::arrival::Standing;
 use crate::running::replica::Running;
 use crate::running::status::failure;
 
-/// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the order of the groups.
+/// What the metrics of all groups showed at one [revision](crate::MultiRaft::revision). All lists are in the
+/// order of the groups.
 pub(super) struct Survey<C: RaftTypeConfig> {
     revision: u64,
     /// The nodes to watch.
@@ -66,7 +67,8 @@ impl<C: RaftTypeConfig> Survey<C> {
     fn neighbour(&mut self, (id, address): (C::NodeId, &C::Node)) -> &mut Neighbour<C::Node> {
         let new = || Neighbour { address: address.clone(), leads: Vec::new(), absent: Vec::new() };
         let neighbour = self.neighbours.entry(id).or_insert_with(new);
-        // A group in which the node does not answer may know only its old address. One that it leads knows better.
+        // A group in which the node does not answer may know only its old address. One that it leads knows
+        // better.
         if neighbour.leads.is_empty() {
             neighbour.address.clone_from(address);
         }
@@ -103,7 +105,8 @@ impl<C: RaftTypeConfig> SurveyCache<C> {
         })
     }
 
-    /// Those of the `named` groups that this node does not lead. Makes no survey, because every neighbour asks this once a second.
+    /// Those of the `named` groups that this node does not lead. Makes no survey, because every neighbour
+    /// asks this once a second.
     pub(crate) fn not_led(&self, replicas: &Replicas<C>, mut named: Vec<u64>) -> Vec<u64> {
         let groups = replicas.lock();
         let survey = self.at(replicas.revision(&groups));

@@ -1,6 +1,7 @@
-//! Watches the nodes that lead the groups of this node. While a group rests, its leader sends next to no heartbeats, so the
-//! replicas would notice only after minutes that it has failed. Also watches the nodes that do not answer the leaders here: these
-//! sleep, and would notice only after minutes that their follower is back.
+//! Watches the nodes that lead the groups of this node. While a group rests, its leader sends next to no
+//! heartbeats, so the replicas would notice only after minutes that it has failed. Also watches the nodes
+//! that do not answer the leaders here: these sleep, and would notice only after minutes that their follower
+//! is back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +20,18 @@ use crate::upkeep::survey::{Neighbour, SurveyCache};
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// After this many unanswered questions in a row, a node counts as failed.
 const MISSES: u32 = 2;
-/// How many groups a question names, and how many leaders its answer wakes. The next question is for the next ones.
+/// How many groups a question names, and how many leaders its answer wakes. The next question is for the next
+/// ones.
 const NAMED: usize = 1_000;
-/// How many replicas are told at once that their leader may have failed, and the pause before the next ones. So they do
-/// not all campaign at the same time.
+/// How many replicas are told at once that their leader may have failed, and the pause before the next ones.
+/// So they do not all campaign at the same time.
 const TOLD_AT_ONCE: usize = 64;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The same pause for leaders that are woken because a follower is back, which is less work than an election.
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
-/// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when a node has failed.
+/// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when
+/// a node has failed.
 pub(super) fn spawn<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     surveys: Arc<SurveyCache<C>>,
@@ -121,7 +124,8 @@ impl<C: RaftTypeConfig> Watched<C> {
     }
 }
 
-/// The next [`NAMED`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if they are the last.
+/// The next [`NAMED`] of `groups`, from the group `next` on. Moves `next` behind them, or to the beginning if
+/// they are the last.
 fn next_page<'a>(groups: &'a [u64], next: &mut u64) -> &'a [u64] {
     let left = &groups[groups.partition_point(|group| group < next)..];
     *next = left.get(NAMED).copied().unwrap_or(0);

@@ -103,7 +103,8 @@ async fn nodes_create_a_group_from_one_list_and_one_that_lost_its_disk_creates_n
     assert_eq!(write(&leader(&[&second, &third], 6).await, 1).await, 6);
 }
 
-/// Node 3, started again while the others are down. It has lost its snapshot of the group 7, and leads the group 8 alone.
+/// Node 3, started again while the others are down. It has lost its snapshot of the group 7, and leads the
+/// group 8 alone.
 pub(crate) async fn alone_without_a_snapshot() -> (Cluster, Node) {
     let mut cluster = Cluster { loses_snapshots: true, ..Cluster::default() };
     let nodes = cluster.start_three().await;

@@ -52,8 +52,8 @@ fn address(id: u64) -> BasicNode {
     BasicNode::new(format!("node {id}"))
 }
 
-/// Stores that take a second to remove the data of the group 7. The log of the group 99 is on a disk of its own, which writes
-/// only when it is told to.
+/// Stores that take a second to remove the data of the group 7. The log of the group 99 is on a disk of its
+/// own, which writes only when it is told to.
 struct SlowStore {
     groups: Arc<MemGroups<Types>>,
     /// The disk of the group 99. Only node 1 has it.
@@ -148,7 +148,8 @@ fn as_release_0_2() -> Rewrite {
     })
 }
 
-/// Loses the answers to node 2's questions about groups, except the first. With that one it asks which group a member has.
+/// Loses the answers to node 2's questions about groups, except the first. With that one it asks which group
+/// a member has.
 fn losing_answers_to_joins() -> impl Faults<u64> {
     let mut answers = 0;
     move |message: &Transit<u64>| {

@@ -54,8 +54,8 @@ async fn start(id: u64, questions: Arc<AtomicI64>) -> (Node, BasicNode) {
     (Node::start(parts).await.unwrap(), address)
 }
 
-/// Runs `work` while the virtual time moves in small steps. By itself it would jump to the next deadline whenever all tasks wait for
-/// their sockets.
+/// Runs `work` while the virtual time moves in small steps. By itself it would jump to the next deadline
+/// whenever all tasks wait for their sockets.
 async fn in_steps<T>(work: impl Future<Output = T>) -> T {
     let steps = async {
         loop {

@@ -33,7 +33,8 @@ async fn a_group_whose_log_is_gone_is_not_created_again() {
     assert!(!cluster.has_log(1));
 }
 
-/// A crash in `lead` leaves this. So does a store that has lost all later records of a group that the node has left.
+/// A crash in `lead` leaves this. So does a store that has lost all later records of a group that the node
+/// has left.
 #[tokio::test(start_paused = true)]
 async fn the_first_record_of_a_group_creates_nothing_and_a_new_call_draws_new_ids() {
     for pause in [0, 5] {

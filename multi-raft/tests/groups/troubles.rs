@@ -51,7 +51,8 @@ async fn a_silent_node_is_told_of_destroyed_groups_only_while_it_is_in_the_clust
     }
 }
 
-/// While node 3 is down, the group 7 removes it, and moves from the nodes 1 and 2 to node 4. Returns these three nodes.
+/// While node 3 is down, the group 7 removes it, and moves from the nodes 1 and 2 to node 4. Returns these
+/// three nodes.
 async fn move_away_from_node_3(cluster: &mut Cluster, nodes: [Node; 3]) -> [Node; 3] {
     let ([first, second, third], fourth) = (nodes, cluster.start(4).await);
     cluster.stop(3, third).await;

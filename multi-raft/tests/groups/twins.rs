@@ -157,8 +157,9 @@ async fn a_replica_that_names_no_group_and_is_no_member_destroys_nothing() {
     assert!(first.group(7).is_some());
 }
 
-/// Four voters have the sum 20, of which node 3 has a snapshot. While that node is down, node 1 leaves the group and creates a
-/// twin, and the sum becomes 21. Returns the nodes 1, 2 and 4, and the last index of the snapshot.
+/// Four voters have the sum 20, of which node 3 has a snapshot. While that node is down, node 1 leaves the
+/// group and creates a twin, and the sum becomes 21. Returns the nodes 1, 2 and 4, and the last index of the
+/// snapshot.
 async fn while_node_3_is_down() -> (Cluster, [Node; 3], u64) {
     let mut cluster = Cluster::default();
     let nodes = cluster.start_three().await;

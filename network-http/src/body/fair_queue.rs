@@ -1,5 +1,5 @@
-//! `FairQueue`: the messages that wait for one connection. Its streams are served round-robin, so that one with much to send
-//! does not hold up the others.
+//! `FairQueue`: the messages that wait for one connection. Its streams are served round-robin, so that one
+//! with much to send does not hold up the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -24,7 +24,8 @@ pub(crate) struct FairQueue(Mutex<QueueState>);
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// The messages of each stream, oldest first, and since when each one waits. A stream stays until it is forgotten.
+    /// The messages of each stream, oldest first, and since when each one waits. A stream stays until it is
+    /// forgotten.
     streams: BTreeMap<u64, VecDeque<(Instant, Message)>>,
     /// The streams that have messages; the first one is next.
     order: VecDeque<u64>,
@@ -38,8 +39,8 @@ fn size(message: &Message) -> usize {
 }
 
 impl FairQueue {
-    /// Adds a message of `stream`. The connection is woken only if it has sent all earlier messages, so it then takes
-    /// everything that has gathered.
+    /// Adds a message of `stream`. The connection is woken only if it has sent all earlier messages, so it
+    /// then takes everything that has gathered.
     ///
     /// # Errors
     /// If too much waits. A stream that waits alone is never refused, because its own window limits it.

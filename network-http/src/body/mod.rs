@@ -19,8 +19,8 @@ use crate::wire::StreamKind;
 use crate::wire::frame::{Frame, FrameDecoder, FrameError};
 use fair_queue::{FairQueue, Message};
 
-/// Pieces smaller than this are joined with the small pieces after them, so that many small messages need only one
-/// write.
+/// Pieces smaller than this are joined with the small pieces after them, so that many small messages need
+/// only one write.
 const SMALL_PIECE_BYTES: usize = 4 * 1024;
 /// Pieces are joined until they have this size.
 const JOINED_BYTES: usize = 32 * 1024;
@@ -90,13 +90,13 @@ impl Queue {
 
 /// A body that sends the pieces of its queue, in order. It ends when the queue's sender is dropped.
 ///
-/// The body is polled only while the connection can take data. So if the receiver is slow, a bounded queue becomes
-/// full, and its sender must wait.
+/// The body is polled only while the connection can take data. So if the receiver is slow, a bounded queue
+/// becomes full, and its sender must wait.
 #[derive(Debug)]
 pub(crate) struct FrameBody {
     queue: Queue,
-    /// The piece to send before those in the queue: either the first one of the body, or one that was taken from the
-    /// queue and is too large to be joined.
+    /// The piece to send before those in the queue: either the first one of the body, or one that was taken
+    /// from the queue and is too large to be joined.
     next: Option<Piece>,
     /// Whether the queue was empty when the body was last polled.
     was_empty: bool,
@@ -223,7 +223,8 @@ impl FrameReader {
         self.decoder.set_limit(limit);
     }
 
-    /// The next frame; `None` at the end of the stream. If the future is dropped before it completes, nothing is lost.
+    /// The next frame; `None` at the end of the stream. If the future is dropped before it completes, nothing
+    /// is lost.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, ReadFrameError> {
         loop {
             while !self.input.is_empty() {

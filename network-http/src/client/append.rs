@@ -1,5 +1,5 @@
-//! The stream of appends of one group to one peer: messages are sent without waiting for the answers, which come in the
-//! same order.
+//! The stream of appends of one group to one peer: messages are sent without waiting for the answers, which
+//! come in the same order.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -20,10 +20,10 @@ use crate::wire::{self, StreamKind, WireError};
 ///
 /// Messages wait in memory until the connection takes them. The sender's window limits how many there are.
 ///
-/// The peer must answer each message in time: within the stream's deadline, plus the time that the message, and those of
-/// other groups on the same connection, take on the slowest line. The time to connect is included. It counts from the
-/// sending of the message, or from the last answer if that came later. If an answer is late, the stream breaks. If no
-/// other group got an answer either, the connection ends.
+/// The peer must answer each message in time: within the stream's deadline, plus the time that the message,
+/// and those of other groups on the same connection, take on the slowest line. The time to connect is
+/// included. It counts from the sending of the message, or from the last answer if that came later. If an
+/// answer is late, the stream breaks. If no other group got an answer either, the connection ends.
 pub(crate) struct AppendSender {
     pub(crate) peer: GroupRoute,
     within: Duration,
@@ -71,8 +71,8 @@ impl AppendSender {
         self.fail(error)
     }
 
-    /// Ready when the answer to the oldest message is late. To save work, an answer does not change the timer. The
-    /// timer is set again only when it has ended and the oldest message still has time.
+    /// Ready when the answer to the oldest message is late. To save work, an answer does not change the
+    /// timer. The timer is set again only when it has ended and the oldest message still has time.
     fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(oldest) = self.waiting.front() else { return Poll::Pending };
         let deadline = self.last_reply.map_or(oldest.sent, |reply| reply.max(oldest.sent)) + oldest.may_take;
@@ -141,8 +141,8 @@ impl AppendSender {
         self.fail_because(reason)
     }
 
-    /// The answer to the oldest message, and the store that the peer stated in the handshake. The caller decodes it, and then calls
-    /// [`answered`](Self::answered) or [`malformed`](Self::malformed).
+    /// The answer to the oldest message, and the store that the peer stated in the handshake. The caller
+    /// decodes it, and then calls [`answered`](Self::answered) or [`malformed`](Self::malformed).
     pub(crate) fn poll_answer(
         &mut self,
         context: &mut Context<'_>,

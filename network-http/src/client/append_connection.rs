@@ -1,5 +1,5 @@
-//! A connection for the appends of all groups to one peer. Each group has a stream of its own on it; an answer goes to
-//! the stream that waits for it.
+//! A connection for the appends of all groups to one peer. Each group has a stream of its own on it; an
+//! answer goes to the stream that waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,12 @@ use crate::task;
 use crate::wire::StreamKind;
 use crate::wire::frame::Frame;
 
-/// What a stream gets: each answer, with the store that the peer stated in the handshake, or at the end why there are no more.
+/// What a stream gets: each answer, with the store that the peer stated in the handshake, or at the end why
+/// there are no more.
 type Arrival = Result<(StoreId, Frame), NetworkError>;
 
-/// One connection for appends to a peer, which the streams of several groups share. It is closed when it is dropped, together with what was not sent yet.
+/// One connection for appends to a peer, which the streams of several groups share. It is closed when it is
+/// dropped, together with what was not sent yet.
 pub(crate) struct AppendConnection {
     shared: Arc<ConnectionState>,
     next_id: AtomicU64,
@@ -98,8 +100,8 @@ impl AppendConnection {
     }
 }
 
-/// One stream's part of a connection. When it is dropped, its messages that were not sent yet are dropped too, and
-/// answers to the others are ignored.
+/// One stream's part of a connection. When it is dropped, its messages that were not sent yet are dropped
+/// too, and answers to the others are ignored.
 pub(super) struct ConnectionShare {
     connection: Arc<AppendConnection>,
     stream: u64,
@@ -113,11 +115,12 @@ impl ConnectionShare {
         self.connection.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Puts a message into the queue. `bytes` is its approximate size. Returns how many bytes of other streams are on
-    /// their way, and may have to be transferred first.
+    /// Puts a message into the queue. `bytes` is its approximate size. Returns how many bytes of other
+    /// streams are on their way, and may have to be transferred first.
     ///
     /// # Errors
-    /// If too much waits already. If the connection has ended, [`answers`](ConnectionShare::answers) says why.
+    /// If too much waits already. If the connection has ended, [`answers`](ConnectionShare::answers) says
+    /// why.
     pub(super) fn send(&self, id: u64, bytes: u64, message: Message) -> Result<u64, Full> {
         let shared = &self.connection.shared;
         let others = match &mut *shared.expected.lock() {

@@ -1,11 +1,12 @@
 //! Settings for connections that carry much data, over lines that may be slow.
 //!
-//! On such a connection, an HTTP/2 ping waits behind the data, so a peer on a slow line would seem to be dead. So there
-//! are no pings here. Instead, the connection breaks if the peer's kernel acknowledges no data for some time.
+//! On such a connection, an HTTP/2 ping waits behind the data, so a peer on a slow line would seem to be
+//! dead. So there are no pings here. Instead, the connection breaks if the peer's kernel acknowledges no data
+//! for some time.
 //!
-//! Data that this node's kernel has accepted fills the queues of a slow line, and delays heartbeats that are sent after
-//! it. So the kernel's send buffer is small at first, and becomes larger when an answer has shown that the line is
-//! fast.
+//! Data that this node's kernel has accepted fills the queues of a slow line, and delays heartbeats that are
+//! sent after it. So the kernel's send buffer is small at first, and becomes larger when an answer has shown
+//! that the line is fast.
 
 use std::io;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::tls::Connection;
 const FIRST_BUFFER_BYTES: usize = 16 * 1024;
 /// Its size on a fast line.
 const FAST_BUFFER_BYTES: usize = 4 << 20;
-/// The buffer is limited only if a round trip takes no longer than this. A longer line is fast only if much data is on
-/// its way at the same time, and the kernel finds out how much.
+/// The buffer is limited only if a round trip takes no longer than this. A longer line is fast only if much
+/// data is on its way at the same time, and the kernel finds out how much.
 const SHORT: Duration = Duration::from_millis(5);
 /// From this speed on, a line counts as fast, in bytes per second.
 const FAST: u64 = 1 << 20;
@@ -43,9 +44,9 @@ impl SmallBuffer {
 }
 
 /// Prepares a connection for entries or a snapshot. From now on, the connection breaks if the peer's kernel
-/// acknowledges nothing for `silence`. When it is closed, data that was not sent yet is dropped, so that it does not
-/// occupy the line. Returns the small send buffer, unless the line is too long for one. `round_trip` is what
-/// earlier connections have shown; to a node that joins there were none.
+/// acknowledges nothing for `silence`. When it is closed, data that was not sent yet is dropped, so that it
+/// does not occupy the line. Returns the small send buffer, unless the line is too long for one. `round_trip`
+/// is what earlier connections have shown; to a node that joins there were none.
 pub(super) fn prepare(
     connection: &Connection,
     silence: Duration,

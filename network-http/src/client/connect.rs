@@ -71,8 +71,8 @@ pub(crate) fn no_node(target: &str, error: &dyn std::error::Error) -> NetworkErr
     NetworkError::unreachable_because(target, reason)
 }
 
-/// A request to `path` at `address`. Its header states the newest version of a cluster that this node understands, and
-/// `authorization` sends its token.
+/// A request to `path` at `address`. Its header states the newest version of a cluster that this node
+/// understands, and `authorization` sends its token.
 pub(crate) fn post<B>(
     target: &str,
     address: &str,
@@ -112,7 +112,8 @@ where
     }
 }
 
-/// Keeps a connection open. When this is dropped, the connection closes at once, even if a request has not ended.
+/// Keeps a connection open. When this is dropped, the connection closes at once, even if a request has not
+/// ended.
 pub(crate) struct OpenConnection(Tasks);
 
 impl Drop for OpenConnection {

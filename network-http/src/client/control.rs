@@ -1,5 +1,5 @@
-//! The control connection, for votes, heartbeats, leader transfers and read indexes. Many requests can wait at the same
-//! time; the request id says which answer belongs to which.
+//! The control connection, for votes, heartbeats, leader transfers and read indexes. Many requests can wait
+//! at the same time; the request id says which answer belongs to which.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ struct ControlShared {
 }
 
 impl Control {
-    /// Begins to read answers from `link`, whose body sends what is put into `outbound`. `name` is that of the peer.
+    /// Begins to read answers from `link`, whose body sends what is put into `outbound`. `name` is that of
+    /// the peer.
     pub(crate) fn new(
         link: Link,
         outbound: mpsc::Sender<Piece>,

@@ -23,16 +23,16 @@ use crate::tls::{Connection, DialError, Tls};
 /// How long [`Dialer::look_up`] waits. The system asks its second name server after five seconds.
 const SLOW_LOOKUP: Duration = Duration::from_secs(7);
 
-/// How many bytes may wait in the kernel without having been sent, on a connection for requests. So a write blocks while a slow
-/// line is busy, and each write that goes on shows that the other side still takes data.
+/// How many bytes may wait in the kernel without having been sent, on a connection for requests. So a write
+/// blocks while a slow line is busy, and each write that goes on shows that the other side still takes data.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 32 * 1024;
 
-/// Makes connections to nodes, with TLS or without. It is also a connector for the client of `hyper-util`; the scheme of a URI
-/// does not matter.
+/// Makes connections to nodes, with TLS or without. It is also a connector for the client of `hyper-util`;
+/// the scheme of a URI does not matter.
 ///
-/// An error means that nothing was sent: with TLS, a connection is returned only when the node has accepted the certificate
-/// of this program.
+/// An error means that nothing was sent: with TLS, a connection is returned only when the node has accepted
+/// the certificate of this program.
 #[derive(Clone)]
 pub struct Dialer {
     lookups: Arc<Lookups>,
@@ -50,8 +50,9 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Connects as `tls` says, or in plain text. The lookup of a name, each attempt to connect and the TLS handshake may each
-    /// take as long as `within`. A lookup that takes longer goes on, and its answer serves a later connection.
+    /// Connects as `tls` says, or in plain text. The lookup of a name, each attempt to connect and the TLS
+    /// handshake may each take as long as `within`. A lookup that takes longer goes on, and its answer serves
+    /// a later connection.
     pub fn new(tls: Option<Tls>, within: Duration) -> Self {
         Self {
             lookups: Arc::new(Lookups::new(Arc::new(Dns))),
@@ -68,7 +69,8 @@ impl Dialer {
         Self { lookups: Arc::new(Lookups::new(resolver)), ..self }
     }
 
-    /// Says that the connections will speak HTTP/2. The TLS handshake then offers it (ALPN), as proxies require.
+    /// Says that the connections will speak HTTP/2. The TLS handshake then offers it (ALPN), as proxies
+    /// require.
     #[must_use]
     pub fn for_http2(self) -> Self {
         Self { http2: true, ..self }
@@ -83,8 +85,9 @@ impl Dialer {
         Self { handshake_within, ..self }
     }
 
-    /// Waits until the name in `address` has been looked up once, for seven seconds at most. Call it before a connection that is
-    /// not tried again, so that a slow name service does not make it fail. If the lookup fails, the connection says why.
+    /// Waits until the name in `address` has been looked up once, for seven seconds at most. Call it before a
+    /// connection that is not tried again, so that a slow name service does not make it fail. If the lookup
+    /// fails, the connection says why.
     pub async fn look_up(&self, address: &str) {
         if !self.lookups.knows(address) {
             let _ = self.lookups.resolve(address, SLOW_LOOKUP).await;
@@ -124,8 +127,8 @@ impl Dialer {
     }
 }
 
-/// Connects to the first of `addresses` that accepts a connection, and says how long that took. Each attempt may take as
-/// long as `within`.
+/// Connects to the first of `addresses` that accepts a connection, and says how long that took. Each attempt
+/// may take as long as `within`.
 async fn tcp(addresses: &[SocketAddr], within: Duration) -> Result<(TcpStream, Duration), String> {
     let mut last = String::new();
     for address in addresses {

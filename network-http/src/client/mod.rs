@@ -1,18 +1,21 @@
-//! The client side: [`HttpNetwork`] gives each group a [`Peer`] for each node to which its core sends messages. Behind the
-//! peers of all groups there is one [`Route`] to each node.
+//! The client side: [`HttpNetwork`] gives each group a [`Peer`] for each node to which its core sends
+//! messages. Behind the peers of all groups there is one [`Route`] to each node.
 //!
-//! Only this file, `peer` and `target` know the application's types. They encode and decode, and call the rest through plain
-//! functions and boxed futures, so that it is compiled once and not in every application.
+//! Only this file, `peer` and `target` know the application's types. They encode and decode, and call the
+//! rest through plain functions and boxed futures, so that it is compiled once and not in every application.
 //!
 //! - `peer`: one node, as the core of one group calls it.
-//! - `route`: the address and the connections of one node. `target`: who that node is. `group_route`: one group's use of it.
+//! - `route`: the address and the connections of one node. `target`: who that node is. `group_route`: one
+//!   group's use of it.
 //! - `shared`: what all routes share.
-//! - `dialer`: opens connections, here and for other clients of nodes. `resolver`: finds the socket addresses for it.
+//! - `dialer`: opens connections, here and for other clients of nodes. `resolver`: finds the socket addresses
+//!   for it.
 //! - `connect`: does the handshake on a new connection.
 //! - `bulk`: settings for connections that carry much data.
 //! - `outage`: when to try again after an error, and what to log. `troubles` lists these errors.
 //! - `control`: the connection for votes and heartbeats.
-//! - `append_connection`: a connection for the appends of several groups. `append`: the stream of one group on it.
+//! - `append_connection`: a connection for the appends of several groups. `append`: the stream of one group
+//!   on it.
 //! - `plain`: requests on a connection of their own, to form or to join a cluster or for entries of a log.
 //! - `snapshot`: a connection for one snapshot. `sent`: how much of a snapshot was sent.
 
@@ -129,11 +132,11 @@ type Routes<NID> = LiteMap<(NID, String), Weak<Route>>;
 /// The network over HTTP/2, for the core. Clones are handles to the same network.
 ///
 /// Each value belongs to one group, at first to the group 0, which is the only one of most nodes.
-/// [`for_group`](RaftNetworkFactory::for_group) returns the same network for another group. All groups share the
-/// connections to each node.
+/// [`for_group`](RaftNetworkFactory::for_group) returns the same network for another group. All groups share
+/// the connections to each node.
 ///
-/// At every handshake, this node's identity is read from the identity store. So the network can be created before the
-/// cluster is formed. It must be used within a tokio runtime with I/O and time.
+/// At every handshake, this node's identity is read from the identity store. So the network can be created
+/// before the cluster is formed. It must be used within a tokio runtime with I/O and time.
 pub struct HttpNetwork<C: RaftTypeConfig> {
     shared: Arc<NetworkState<C>>,
     group: u64,
@@ -194,14 +197,15 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self
     }
 
-    /// Sets who finds the socket addresses of other nodes, from the next connection on. By default, this is the name service of
-    /// the system.
+    /// Sets who finds the socket addresses of other nodes, from the next connection on. By default, this is
+    /// the name service of the system.
     #[must_use]
     pub fn with_resolver(self, resolver: Arc<dyn Resolver>) -> Self {
         self.change_dialer(|dialer| dialer.with_resolver(resolver))
     }
 
-    /// Connects by `dialer`, from the next connection on. Networks with clones of one dialer share the answers of its resolver.
+    /// Connects by `dialer`, from the next connection on. Networks with clones of one dialer share the
+    /// answers of its resolver.
     #[must_use]
     pub fn with_dialer(self, dialer: Dialer) -> Self {
         self.change_dialer(|_| dialer)
@@ -225,9 +229,9 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self
     }
 
-    /// Sets other addresses for these nodes, which an operator has given. They are tried if a node does not answer at
-    /// the address that the core knows, for example because all nodes have moved at the same time. The handshake
-    /// checks, as always, that the right node answers.
+    /// Sets other addresses for these nodes, which an operator has given. They are tried if a node does not
+    /// answer at the address that the core knows, for example because all nodes have moved at the same time.
+    /// The handshake checks, as always, that the right node answers.
     pub fn look_also_at<'a>(&self, nodes: impl IntoIterator<Item = (&'a C::NodeId, &'a C::Node)>) {
         let mut addresses = LiteMap::new();
         for (id, node) in nodes {
@@ -246,8 +250,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.shared.traffic.clone()
     }
 
-    /// Asks whether `target` sends the same token as this node. If it does, returns the replica that has answered. `None` if it
-    /// runs an earlier release, which sends no token.
+    /// Asks whether `target` sends the same token as this node. If it does, returns the replica that has
+    /// answered. `None` if it runs an earlier release, which sends no token.
     ///
     /// # Errors
     /// If it does not answer, has no token, or sends another one.
@@ -279,8 +283,8 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         self.ask((GROUP_PATH, "change a group of"), &name, &address, request, Some(meant)).await
     }
 
-    /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`). The latter names the node that is
-    /// `meant`, and its connection is kept for the next one.
+    /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`). The latter
+    /// names the node that is `meant`, and its connection is kept for the next one.
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         (path, what): (&'static str, &str),

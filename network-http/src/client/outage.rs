@@ -1,5 +1,5 @@
-//! Decides when to try again to reach a peer, and what to log: one line when the peer cannot be reached, and one when
-//! it is back.
+//! Decides when to try again to reach a peer, and what to log: one line when the peer cannot be reached, and
+//! one when it is back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ pub(crate) struct Outage {
     min: Duration,
     refused: Duration,
     state: Mutex<OutageState>,
-    /// The shortest time that the peer took to answer a hello, in microseconds; `u64::MAX` before the first answer.
+    /// The shortest time that the peer took to answer a hello, in microseconds; `u64::MAX` before the first
+    /// answer.
     round_trip: AtomicU64,
 }
 
@@ -31,8 +32,8 @@ struct OutageState {
     backoff: Backoff,
     /// Until when there is no new attempt, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
-    /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged. `None`:
-    /// there is no outage.
+    /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged.
+    /// `None`: there is no outage.
     reported: Option<String>,
     /// Why the last attempt to connect failed; `None` if it succeeded.
     trouble: Option<NetworkError>,
@@ -153,8 +154,8 @@ impl Outage {
         }
     }
 
-    /// An open connection has broken. There is a short pause before the next attempt: otherwise a peer that accepts
-    /// every connection and then breaks it would be tried again without end.
+    /// An open connection has broken. There is a short pause before the next attempt: otherwise a peer that
+    /// accepts every connection and then breaks it would be tried again without end.
     pub(crate) fn broke(&self, now: Instant, error: &NetworkError) {
         let mut state = self.state.lock();
         let pause = self.min.mul_f64(state.chance.random_range(0.5..=1.0));
@@ -174,7 +175,8 @@ pub(crate) struct Acceptance {
 }
 
 impl Drop for Acceptance {
-    /// This node sends the replica nothing more, for example because it has left the group. Nothing else would end the rejection.
+    /// This node sends the replica nothing more, for example because it has left the group. Nothing else
+    /// would end the rejection.
     fn drop(&mut self) {
         if *self.rejecting.get_mut() {
             self.outage.state.lock().rejected.remove(&self.group);
@@ -194,8 +196,8 @@ impl Acceptance {
     }
 
     /// The replica has acknowledged the log up to `index`. Only a greater index than before clears a
-    /// [rejection](Self::rejected). An equal one shows nothing: after a rejection, the leader probes the log again, and
-    /// the replica acknowledges entries that it already had.
+    /// [rejection](Self::rejected). An equal one shows nothing: after a rejection, the leader probes the log
+    /// again, and the replica acknowledges entries that it already had.
     pub(crate) fn taken(&self, index: u64) {
         if self.taken.fetch_max(index, Ordering::Relaxed) < index
             && self.rejecting.swap(false, Ordering::Relaxed)

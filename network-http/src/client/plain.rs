@@ -39,8 +39,8 @@ struct IdleConnection {
     _connection: OpenConnection,
 }
 
-/// At most one connection to each address, for the next request. A request has its connection for itself, and gives it back only
-/// after an answer: after a failure, the next request opens another one.
+/// At most one connection to each address, for the next request. A request has its connection for itself, and
+/// gives it back only after an answer: after a failure, the next request opens another one.
 #[derive(Default)]
 pub(super) struct Connections(Mutex<BTreeMap<String, IdleConnection>>);
 

@@ -16,15 +16,15 @@ use crate::task;
 
 /// Finds the socket addresses of a node.
 ///
-/// [`Dns`] is the default. A map of addresses is a fixed table, for nodes that the name service does not know. Implement this
-/// trait to ask something else, such as a registry of services.
+/// [`Dns`] is the default. A map of addresses is a fixed table, for nodes that the name service does not
+/// know. Implement this trait to ask something else, such as a registry of services.
 #[async_trait]
 pub trait Resolver: Send + Sync + 'static {
-    /// Returns the socket addresses for `address`, which has the form `host:port` and comes from the membership. A
-    /// connection is tried to each of them, in this order.
+    /// Returns the socket addresses for `address`, which has the form `host:port` and comes from the
+    /// membership. A connection is tried to each of them, in this order.
     ///
-    /// The call may take up to a minute. It goes on when the connection that needed it has given up, and its answer serves the
-    /// next one.
+    /// The call may take up to a minute. It goes on when the connection that needed it has given up, and its
+    /// answer serves the next one.
     ///
     /// # Errors
     /// If there is no answer. The addresses of the last answer are used then, if there was one.
@@ -46,7 +46,8 @@ impl Resolver for Dns {
     }
 }
 
-/// Runs a call that cannot be cancelled on a thread of its own. A runtime that ends would wait for one of its blocking threads.
+/// Runs a call that cannot be cancelled on a thread of its own. A runtime that ends would wait for one of its
+/// blocking threads.
 async fn detached<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (answer, answered) = oneshot::channel();
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || drop(answer.send(call())))?;
@@ -63,15 +64,16 @@ impl Resolver for BTreeMap<String, SocketAddr> {
     }
 }
 
-/// How long an answer is used without asking again. It saves questions when several connections to a node are opened one
-/// after the other.
+/// How long an answer is used without asking again. It saves questions when several connections to a node are
+/// opened one after the other.
 const FRESH: Duration = Duration::from_secs(5);
 
 /// Answers that are older than this are forgotten when there are more than [`MANY`].
 const OLD: Duration = Duration::from_secs(3600);
 const MANY: usize = 1024;
 
-/// When a lookup is given up, so that another one can begin. With three dead name servers, the system needs half of this.
+/// When a lookup is given up, so that another one can begin. With three dead name servers, the system needs
+/// half of this.
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// Runs one lookup at a time for each address, to its end, and remembers the answers.
@@ -105,8 +107,9 @@ impl Lookups {
         Self { resolver, known: Arc::default() }
     }
 
-    /// Returns the socket addresses for `address`. It waits for the resolver until the lookup has taken as long as `within`, so
-    /// a name that hangs delays only the first callers. After that, it returns the last answer if there was one.
+    /// Returns the socket addresses for `address`. It waits for the resolver until the lookup has taken as
+    /// long as `within`, so a name that hangs delays only the first callers. After that, it returns the last
+    /// answer if there was one.
     ///
     /// # Errors
     /// The reason, as a sentence for an operator.

@@ -68,7 +68,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// The route to `target`, whose id is shown as `node_id`. The pauses between attempts are drawn from `own_store`.
+    /// The route to `target`, whose id is shown as `node_id`. The pauses between attempts are drawn from
+    /// `own_store`.
     pub(crate) fn new(
         shared: Arc<SharedClient>,
         target: Box<dyn Target>,
@@ -196,8 +197,9 @@ impl Route {
         request.send(self.shared.dialer(), self.options(), within, None).boxed()
     }
 
-    /// The control connection, which is opened if there is none. The attempt continues even if the caller stops
-    /// waiting: otherwise a caller with a short deadline would never get a connection that is slow to open.
+    /// The control connection, which is opened if there is none. The attempt continues even if the caller
+    /// stops waiting: otherwise a caller with a short deadline would never get a connection that is slow to
+    /// open.
     pub(crate) async fn control(self: &Arc<Self>) -> Result<Arc<Control>, NetworkError> {
         let opening = {
             let mut slot = self.control.lock();
@@ -243,8 +245,8 @@ impl Route {
         .shared()
     }
 
-    /// The connection for the appends of `group`, which is opened if there is none. A group always has the same one, so its
-    /// messages stay in order.
+    /// The connection for the appends of `group`, which is opened if there is none. A group always has the
+    /// same one, so its messages stay in order.
     ///
     /// # Errors
     /// If the last attempt to connect has failed and it is too soon for another.
@@ -270,8 +272,8 @@ impl Route {
         (known > 0).then_some(ClusterVersion(known))
     }
 
-    /// Whether the peer's program, when it last shook hands, knew the version that the cluster has now. If not, only a new
-    /// handshake can show that there is a newer program.
+    /// Whether the peer's program, when it last shook hands, knew the version that the cluster has now. If
+    /// not, only a new handshake can show that there is a newer program.
     fn knows_the_version(&self) -> bool {
         self.known_version().is_none_or(|known| known >= self.shared.version())
     }

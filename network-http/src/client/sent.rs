@@ -9,8 +9,8 @@ use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 
 /// About how many bytes may be sent but not yet received: those in buffers and in the peer's default window.
 pub(super) const WINDOW_BYTES: u64 = 8 << 20;
-/// For how many chunks the checksum before them is remembered. The chunks that were sent and have not arrived are usually
-/// fewer.
+/// For how many chunks the checksum before them is remembered. The chunks that were sent and have not arrived
+/// are usually fewer.
 const MARKS_MAX: usize = 256;
 /// How much is read at once if a checksum is not remembered.
 const READ_BYTES: usize = 1 << 20;
@@ -88,8 +88,8 @@ impl<'a> SentPart<'a> {
         let had_some =
             self.arrived > Some(0) || self.offset > WINDOW_BYTES + u64::from(MAX_SNAPSHOT_CHUNK_BYTES);
         if bytes == 0 && had_some {
-            // It was restarted, or has installed the snapshot and its answer was lost. The caller finds out, and chooses the
-            // newest snapshot if one is still needed.
+            // It was restarted, or has installed the snapshot and its answer was lost. The caller finds out,
+            // and chooses the newest snapshot if one is still needed.
             return Err("it no longer has the first part of the snapshot".to_owned());
         }
         self.stalls = match self.arrived.replace(bytes) {

@@ -57,8 +57,8 @@ impl SharedClient {
         self.tokens.lock().as_ref().map(TokenSet::authorization)
     }
 
-    /// Sends a plain request to `path`, and returns the answer. If the request names the node that is `meant`, its connection is kept
-    /// for the next one.
+    /// Sends a plain request to `path`, and returns the answer. If the request names the node that is
+    /// `meant`, its connection is kept for the next one.
     pub(super) fn ask<'a>(
         &'a self,
         path: &'static str,

@@ -1,9 +1,10 @@
-//! Sends one snapshot in chunks, on a connection of its own. The next chunk is read only when the connection has taken
-//! the one before.
+//! Sends one snapshot in chunks, on a connection of its own. The next chunk is read only when the connection
+//! has taken the one before.
 //!
-//! If the connection breaks, the transfer continues on another one, from the last byte that the peer has. So the snapshot
-//! that was chosen at the beginning arrives, even if newer ones are built meanwhile. A peer of release 0.1.0 cannot resume.
-//! Then the call ends with an error, and its caller begins again with the newest snapshot.
+//! If the connection breaks, the transfer continues on another one, from the last byte that the peer has. So
+//! the snapshot that was chosen at the beginning arrives, even if newer ones are built meanwhile. A peer of
+//! release 0.1.0 cannot resume. Then the call ends with an error, and its caller begins again with the newest
+//! snapshot.
 
 use std::fmt;
 use std::time::Duration;
@@ -85,7 +86,8 @@ pub(super) struct Outgoing {
     pub(super) source: Box<dyn SnapshotSource>,
 }
 
-/// A transfer that the peer has answered. The caller decodes the answer, and says what has become of the snapshot.
+/// A transfer that the peer has answered. The caller decodes the answer, and says what has become of the
+/// snapshot.
 pub(super) struct Answered {
     pub(super) frame: Frame,
     progress: Progress,
@@ -186,8 +188,8 @@ async fn reconnect(
     timeout(peer.route.transfers().limits().resume_within, attempts).await.unwrap_or(Err(error))
 }
 
-/// A connection to a peer that can take a snapshot, and this node's place for sending it. While a peer is out of reach or has
-/// no place, others get theirs.
+/// A connection to a peer that can take a snapshot, and this node's place for sending it. While a peer is out
+/// of reach or has no place, others get theirs.
 pub(super) struct Connection {
     _place: OwnedSemaphorePermit,
     peer: GroupRoute,
@@ -236,7 +238,8 @@ impl Connection {
         self.resume(sent, ready).await?;
         let chunk_bytes = self.peer.route.options().snapshot_chunk_bytes.clamp(1, MAX_SNAPSHOT_CHUNK_BYTES);
         let chunk_bytes = self.peer.route.transfers().chunk_bytes(chunk_bytes.into());
-        // The receiver keeps only whole chunks. If the line breaks before one has arrived, they are too large for it.
+        // The receiver keeps only whole chunks. If the line breaks before one has arrived, they are too large
+        // for it.
         let chunk_bytes = (chunk_bytes >> sent.stalls()).max(1) as usize;
         while sent.offset() < length {
             let offset = sent.offset();

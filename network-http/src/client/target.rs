@@ -1,5 +1,5 @@
-//! The node to which a route leads. Only this part of a route knows the type of node ids, so that the connections are compiled
-//! once for all applications.
+//! The node to which a route leads. Only this part of a route knows the type of node ids, so that the
+//! connections are compiled once for all applications.
 
 use std::sync::Arc;
 

@@ -15,8 +15,8 @@ use super::outage::Outage;
 
 pub(super) type Outages<NID> = Arc<Mutex<LiteMap<(NID, String), Weak<Outage>>>>;
 
-/// For an operator: the peers that this node cannot reach, or that refuse its messages. This value does not keep the
-/// network's connections open.
+/// For an operator: the peers that this node cannot reach, or that refuse its messages. This value does not
+/// keep the network's connections open.
 #[derive(Clone)]
 pub struct Troubles<NID>(pub(super) Outages<NID>);
 
@@ -25,13 +25,14 @@ impl<NID> UnwindSafe for Troubles<NID> {}
 impl<NID> RefUnwindSafe for Troubles<NID> {}
 
 impl<NID: NodeId> Troubles<NID> {
-    /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them, each with
-    /// the reason. Only peers that the core uses are listed.
+    /// The peers that the last attempt to connect did not reach, and those that refuse what is sent to them,
+    /// each with the reason. Only peers that the core uses are listed.
     pub fn list(&self) -> BTreeMap<NID, NetworkError> {
         self.by_peer(&Outage::trouble)
     }
 
-    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this one.
+    /// Like [`list`](Self::list), without the peers that refuse only the messages of other groups than this
+    /// one.
     pub fn of_group(&self, group: u64) -> BTreeMap<NID, NetworkError> {
         self.by_peer(&|outage| outage.trouble_of(group))
     }

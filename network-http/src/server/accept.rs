@@ -33,7 +33,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Serves until `shutdown` completes. The future is in a box, because an `async fn` is compiled where it is polled.
+    /// Serves until `shutdown` completes. The future is in a box, because an `async fn` is compiled where it
+    /// is polled.
     pub(super) fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         accept_until(self, shutdown).boxed()
     }
@@ -55,7 +56,8 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         phase: phase_seen,
         refusals: Arc::default(),
     });
-    // Every connection that serves clients has a clone of `busy`. When all clones are dropped, no client is left.
+    // Every connection that serves clients has a clone of `busy`. When all clones are dropped, no client is
+    // left.
     let (busy, mut idle) = mpsc::channel::<()>(1);
     let mut connections = JoinSet::new();
     loop {

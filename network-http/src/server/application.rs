@@ -1,4 +1,5 @@
-//! The application's routes, behind a trait object, so that the server is compiled once and not in every application.
+//! The application's routes, behind a trait object, so that the server is compiled once and not in every
+//! application.
 
 use std::future::poll_fn;
 

@@ -31,11 +31,12 @@ use crate::tls::{Connection, Tls, TlsMode};
 
 /// How many requests may be under way on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
-/// How many requests of such a connection may have been given up before the server has seen them, for example while it
-/// stalled. One more ends the connection for all its requests, because these still take memory.
+/// How many requests of such a connection may have been given up before the server has seen them, for example
+/// while it stalled. One more ends the connection for all its requests, because these still take memory.
 const MAX_GIVEN_UP: usize = 8 * MAX_STREAMS as usize;
 
-/// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks, and how many times.
+/// When the kernel begins to ask whether the machine of a silent client is still there, how often it asks,
+/// and how many times.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;

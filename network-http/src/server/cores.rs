@@ -15,10 +15,11 @@ use crate::tokens::TokenSet;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::FIRST_GROUP;
 
-/// The places for the cores of a node, to which the server passes the messages of peers. Clones are the same places.
+/// The places for the cores of a node, to which the server passes the messages of peers. Clones are the same
+/// places.
 ///
-/// They are empty at first: the server must answer clients, and requests to form a cluster, before a core can start.
-/// Until there is a core, peers are told to ask again.
+/// They are empty at first: the server must answer clients, and requests to form a cluster, before a core can
+/// start. Until there is a core, peers are told to ask again.
 ///
 /// Most nodes have one core, for the group 0. Others are added with [`add`](RaftSlot::add).
 pub struct RaftSlot<C: RaftTypeConfig>(Arc<Cores<C>>);
@@ -76,8 +77,8 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         true
     }
 
-    /// Removes the core of a group: messages for it are refused from now on. The core of the group 0 stays until the
-    /// server ends. Returns whether there was one to remove.
+    /// Removes the core of a group: messages for it are refused from now on. The core of the group 0 stays
+    /// until the server ends. Returns whether there was one to remove.
     pub fn remove(&self, group: u64) -> bool {
         let removed = self.0.others.write().remove(&group).is_some();
         if removed {
@@ -94,29 +95,32 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.0.others.read().get(&group).cloned()
     }
 
-    /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten seconds, and forms no
-    /// cluster with a node of this release that lacks the token. If there are some already, changes nothing and returns `false`.
+    /// Sets the tokens that peers may send, before the server starts. It reads their file again every ten
+    /// seconds, and forms no cluster with a node of this release that lacks the token. If there are some
+    /// already, changes nothing and returns `false`.
     ///
-    /// A request to the application without one of them is still passed on, but its connection ends after the answer.
+    /// A request to the application without one of them is still passed on, but its connection ends after the
+    /// answer.
     pub fn set_tokens(&self, tokens: TokenSet) -> bool {
         self.0.guard.tokens.set(tokens).is_ok()
     }
 
-    /// States, before the server starts, that this node's network does not send its [token](Self::set_tokens). Then the server
-    /// demands none when a cluster forms, and tells a node that compares their tokens so.
+    /// States, before the server starts, that this node's network does not send its
+    /// [token](Self::set_tokens). Then the server demands none when a cluster forms, and tells a node that
+    /// compares their tokens so.
     pub fn sends_no_token(&self) {
         self.0.guard.sends_none.store(true, Ordering::SeqCst);
     }
 
-    /// Sets whether every request under `/raft/` must have a token with the role [node](crate::Role::Node). While it must, open
-    /// streams without one are closed. At first it need not.
+    /// Sets whether every request under `/raft/` must have a token with the role [node](crate::Role::Node).
+    /// While it must, open streams without one are closed. At first it need not.
     pub fn demand_token(&self, demanded: bool) {
         self.0.guard.demand(demanded);
     }
 
-    /// Demands the token for the requests that read this node's log, snapshots or groups also whenever `condition` holds. A leader
-    /// needs none of them to bring this node up to date. `condition` must not block. If there is one already, changes nothing and
-    /// returns `false`.
+    /// Demands the token for the requests that read this node's log, snapshots or groups also whenever
+    /// `condition` holds. A leader needs none of them to bring this node up to date. `condition` must not
+    /// block. If there is one already, changes nothing and returns `false`.
     pub fn demand_token_for_data(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> bool {
         self.0.guard.guards_data.set(Box::new(condition)).is_ok()
     }
@@ -134,8 +138,8 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         &self.0.snapshots
     }
 
-    /// The version of the cluster; `None` if there is no core. The group 0 has it first, and the others follow. They are asked only
-    /// if there is no core for the group 0: there may be thousands.
+    /// The version of the cluster; `None` if there is no core. The group 0 has it first, and the others
+    /// follow. They are asked only if there is no core for the group 0: there may be thousands.
     pub(super) fn version(&self) -> Option<ClusterVersion> {
         if let Some(first) = self.get() {
             return Some(first.cluster_version());

@@ -46,7 +46,8 @@ impl Guard {
     /// The reason for the node that asks, if it is not.
     pub(super) fn judge(&self, path: &str, headers: &HeaderMap) -> Result<(), String> {
         let known = wire::known_version(headers);
-        // A new cluster requires the token from its beginning, unless a node of an earlier release takes part.
+        // A new cluster requires the token from its beginning, unless a node of an earlier release takes
+        // part.
         let forms_with_it = path == FORM_PATH && self.sends_token() && known >= ClusterVersion::TOKEN;
         let wants_guarded_data = [REPAIR_PATH, GROUP_PATH].contains(&path)
             && self.guards_data.get().is_some_and(|guards| guards());

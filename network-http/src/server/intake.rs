@@ -1,8 +1,8 @@
-//! The snapshots that a node receives: at most one at a time for each group, and what is kept of those whose connection
-//! broke.
+//! The snapshots that a node receives: at most one at a time for each group, and what is kept of those whose
+//! connection broke.
 //!
-//! What is kept is a sink with the first part of a content, in memory or in the state machine's store. It is gone when the
-//! process ends: a store deletes parts of snapshots when it is opened.
+//! What is kept is a sink with the first part of a content, in memory or in the state machine's store. It is
+//! gone when the process ends: a store deletes parts of snapshots when it is opened.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -109,8 +109,8 @@ impl Intake {
         self.transfers.place_to_receive()
     }
 
-    /// Begins a transfer to `group`. First ends the one that is under way: its connection may have broken without this node
-    /// noticing it.
+    /// Begins a transfer to `group`. First ends the one that is under way: its connection may have broken
+    /// without this node noticing it.
     ///
     /// # Errors
     /// If the transfer under way comes from a later leader, is being installed, or does not end soon.
@@ -170,8 +170,8 @@ impl Intake {
         Ok(ReceivedPart { header: header.clone(), content, progress, sink })
     }
 
-    /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if the sender
-    /// cannot resume, or if the group was removed.
+    /// Keeps what has arrived for as long as the limits say, so that its transfer can continue. Deletes it if
+    /// the sender cannot resume, or if the group was removed.
     pub(super) async fn keep(&self, transfer: &Transfer, arrived: ReceivedPart, resumes: bool) {
         let limits = self.transfers.limits();
         let written = arrived.content.written();
@@ -204,7 +204,8 @@ impl Intake {
         }
     }
 
-    /// Deletes all that was kept. The server does this at its end, so that the state machines' stores can close.
+    /// Deletes all that was kept. The server does this at its end, so that the state machines' stores can
+    /// close.
     pub(super) async fn clear(&self) {
         let kept = {
             let mut state = self.state.lock();
@@ -218,7 +219,8 @@ impl Intake {
 }
 
 impl Current {
-    /// Ends this transfer, so that the one that `header` describes can begin. Returns a channel that closes when it has ended.
+    /// Ends this transfer, so that the one that `header` describes can begin. Returns a channel that closes
+    /// when it has ended.
     ///
     /// # Errors
     /// Why the other one cannot begin.

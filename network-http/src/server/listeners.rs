@@ -18,15 +18,16 @@ impl Listeners {
         Self(vec![(for_peers, Role::Node)])
     }
 
-    /// Adds an address that serves no role above `highest`. The server refuses peers there, unless that is [`Role::Node`]; the
-    /// application finds the limit in [`Visitor::role`](crate::Visitor::role).
+    /// Adds an address that serves no role above `highest`. The server refuses peers there, unless that is
+    /// [`Role::Node`]; the application finds the limit in [`Visitor::role`](crate::Visitor::role).
     #[must_use]
     pub fn and(mut self, listener: TcpListener, highest: Role) -> Self {
         self.0.push((listener, highest));
         self
     }
 
-    /// Two values for the same sockets, so that one server can follow another without a connection being refused in between.
+    /// Two values for the same sockets, so that one server can follow another without a connection being
+    /// refused in between.
     ///
     /// # Errors
     /// If the process has no file descriptors left.
@@ -40,7 +41,8 @@ impl Listeners {
         Ok((Self(first), Self(second)))
     }
 
-    /// The next connection, and the highest role that its address serves. Those at the address for peers come first.
+    /// The next connection, and the highest role that its address serves. Those at the address for peers come
+    /// first.
     pub(super) async fn accept(&self) -> io::Result<(TcpStream, Role)> {
         poll_fn(|cx| {
             let mut polled = self

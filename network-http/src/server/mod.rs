@@ -3,16 +3,20 @@
 //! Only this file, `cores`, `typed`, `snapshot_offer` and `application` know the application's types.
 //!
 //! - this file: the parts of a server. `cores`: the core of each group.
-//! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its connections share.
+//! - `accept`: how it accepts connections, and how it stops. `listeners`: its addresses. `shared`: what its
+//!   connections share.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
-//! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other end.
+//! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other
+//!   end.
 //! - `executor`: in which task each request runs.
-//! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's routes.
+//! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
+//!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
 //! - `peer_requests`: the requests of other nodes. `guard`: which of them must have the token.
 //! - `stream`: one stream of a peer, from the handshake to its end.
 //! - `service`: what these two ask of the node. `typed` decodes it and calls the cores.
-//! - `snapshot_offer`: a snapshot that a peer describes. `intake`: which are received, and what is kept after a break.
+//! - `snapshot_offer`: a snapshot that a peer describes. `intake`: which are received, and what is kept after
+//!   a break.
 
 mod accept;
 mod answer;
@@ -80,11 +84,12 @@ impl<C: RaftTypeConfig, S> fmt::Debug for ServerParts<C, S> {
 
 /// Serves peers and clients on `listener` until `shutdown` completes.
 ///
-/// Then it accepts no new connections. Requests of clients may still finish within [`ServerLimits::drain_timeout`], and
-/// peers are still served during this time. After that, the function closes all connections and returns. Stop the core
-/// only then: the last requests of clients need it.
+/// Then it accepts no new connections. Requests of clients may still finish within
+/// [`ServerLimits::drain_timeout`], and peers are still served during this time. After that, the function
+/// closes all connections and returns. Stop the core only then: the last requests of clients need it.
 ///
-/// An error on a connection does not end the server. If the future is dropped, all connections are closed at once.
+/// An error on a connection does not end the server. If the future is dropped, all connections are closed at
+/// once.
 pub async fn serve<C, S, B>(
     listener: TcpListener,
     parts: ServerParts<C, S>,
@@ -100,8 +105,8 @@ pub async fn serve<C, S, B>(
     serve_with_tls(listener, parts, None, shutdown).await;
 }
 
-/// Like [`serve`], with TLS for peers and clients on the same port, as `tls` says. If the files of the certificates
-/// change, new connections use the new ones.
+/// Like [`serve`], with TLS for peers and clients on the same port, as `tls` says. If the files of the
+/// certificates change, new connections use the new ones.
 pub async fn serve_with_tls<C, S, B>(
     listener: TcpListener,
     parts: ServerParts<C, S>,

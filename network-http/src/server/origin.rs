@@ -18,8 +18,8 @@ use crate::wire::handshake::Refusal;
 pub(super) struct Origin {
     /// The address of the other end.
     pub(super) remote: SocketAddr,
-    /// Held while the connection serves clients: when the server stops, it waits for them. A peer's connection drops
-    /// it, so that the stop does not wait for peers.
+    /// Held while the connection serves clients: when the server stops, it waits for them. A peer's
+    /// connection drops it, so that the stop does not wait for peers.
     pub(super) busy: Mutex<Option<mpsc::Sender<()>>>,
     pub(super) place: Arc<ConnectionPlace>,
     /// Tells a connection of HTTP/2 to end after its present requests.

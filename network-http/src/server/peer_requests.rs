@@ -124,14 +124,15 @@ async fn refuse_token(
     // If a part of the request stayed unread, the peer might not get the answer.
     let _ = read(request.into_body(), server).await;
     if joins {
-        // After an error, the node would go on asking. A refusal contains no node, so the type of these does not matter.
+        // After an error, the node would go on asking. A refusal contains no node, so the type of these does
+        // not matter.
         return Ok(FrameBody::fixed(wire::to_payload(&JoinReply::<BasicNode>::Refused { reason }).into()));
     }
     Err((StatusCode::FORBIDDEN, reason))
 }
 
-/// The error message for a plain request from a node with another wire version; `None` if the version is right. On
-/// streams, the handshake checks this.
+/// The error message for a plain request from a node with another wire version; `None` if the version is
+/// right. On streams, the handshake checks this.
 fn other_version(request: &Request<Incoming>) -> Option<String> {
     if ![FORM_PATH, JOIN_PATH, GROUP_PATH, REPAIR_PATH].contains(&request.uri().path()) {
         return None;

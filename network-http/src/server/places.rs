@@ -1,9 +1,9 @@
-//! Who may hold the connections of a server: a part of them is kept for peers, so that clients can never cut a node off from
-//! its cluster.
+//! Who may hold the connections of a server: a part of them is kept for peers, so that clients can never cut
+//! a node off from its cluster.
 //!
-//! Whether a connection is a client's or a peer's shows with its first request. Until then it is a newcomer. If all
-//! connections are in use, the oldest newcomer is closed to make room for the next one. Those at the addresses for clients and
-//! metrics go first, because no peer is among them.
+//! Whether a connection is a client's or a peer's shows with its first request. Until then it is a newcomer.
+//! If all connections are in use, the oldest newcomer is closed to make room for the next one. Those at the
+//! addresses for clients and metrics go first, because no peer is among them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use crate::role::Role;
 
-/// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two of them for its
-/// dials, and one more during a snapshot.
+/// At most this many connections are kept for peers. That is enough for sixteen: a peer needs up to six, two
+/// of them for its dials, and one more during a snapshot.
 const KEPT_FOR_PEERS_MAX: usize = 96;
 
 /// How long a newcomer that must make room may take to close.
@@ -73,7 +73,8 @@ impl Places {
         })
     }
 
-    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if nobody makes room for it.
+    /// Runs `connection` in a place of its own, as soon as one is free. Returns `None` if nobody makes room
+    /// for it.
     pub(super) fn occupy<C, F>(
         self: &Arc<Self>,
         address_serves: Role,
@@ -116,7 +117,8 @@ impl Places {
     /// Makes room for a connection at an address that serves this role. Returns whether a newcomer closes.
     fn close_oldest_newcomer(&self, address_serves: Role) -> bool {
         let mut newcomers = self.newcomers.lock();
-        // A connection at an address for clients displaces a possible peer only if more of those wait than peers need.
+        // A connection at an address for clients displaces a possible peer only if more of those wait than
+        // peers need.
         let may_displace = address_serves == Role::Node || newcomers.among_peers.len() > self.kept;
         let oldest = match newcomers.elsewhere.pop_first() {
             None if may_displace => newcomers.among_peers.pop_first(),
@@ -193,7 +195,8 @@ mod tests {
     #[test]
     fn newcomers_at_the_address_for_peers_make_room_last() {
         use Role::{Monitor, Node, Operator};
-        // What the addresses of the newcomers serve, the oldest first; that of the next connection; and who makes room for it.
+        // What the addresses of the newcomers serve, the oldest first; that of the next connection; and who
+        // makes room for it.
         for (waiting, next, expected) in [
             (&[Node, Monitor, Operator][..], Node, Some(1)),
             (&[Node, Operator], Operator, Some(1)),

@@ -32,8 +32,8 @@ async fn turn_away(
     response.map(Either::Left)
 }
 
-/// Refuses a request for good. Nodes of all releases understand the answer, and so do the clients of `openraft-node`: nothing was
-/// done.
+/// Refuses a request for good. Nodes of all releases understand the answer, and so do the clients of
+/// `openraft-node`: nothing was done.
 pub(super) async fn refuse(
     request: Request<Incoming>,
     server: Arc<SharedServer>,
@@ -73,8 +73,8 @@ pub(super) async fn no_place(
     Ok(turn_away(request, &server, &origin, response.map_err(HandlerError::of)?).await)
 }
 
-/// The body for a client that is not served: nothing was done, and another node may take the request. The clients of
-/// `openraft-node` read it as an error of a node.
+/// The body for a client that is not served: nothing was done, and another node may take the request. The
+/// clients of `openraft-node` read it as an error of a node.
 fn not_ready(message: &str) -> String {
     serde_json::json!({ "code": "not_ready", "message": message }).to_string()
 }

@@ -12,7 +12,8 @@ pub(super) struct RefusalLog(Mutex<BTreeMap<String, String>>);
 const REMEMBERED_REFUSALS: usize = 256;
 
 impl RefusalLog {
-    /// Logs that `asker` was refused: as a warning if the reason is new, and for debugging if it is the same as before.
+    /// Logs that `asker` was refused: as a warning if the reason is new, and for debugging if it is the same
+    /// as before.
     pub(super) fn log(&self, asker: &str, reason: &str) {
         let mut refused = self.0.lock();
         if refused.get(asker).is_some_and(|before| before == reason) {

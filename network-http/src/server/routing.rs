@@ -44,7 +44,8 @@ pub(super) fn handle(
         }
     }
     if path.starts_with("/raft/") {
-        // Here the guard decides about the token, which a peer may lack. Its place is kept after the handshake.
+        // Here the guard decides about the token, which a peer may lack. Its place is kept after the
+        // handshake.
         let refusal = match visitor.role() == Some(Role::Node) {
             false if visitor.address_serves() == Role::Node => Some(NO_NODE),
             false => Some(NOT_FOR_PEERS),
@@ -57,7 +58,8 @@ pub(super) fn handle(
         let answer = peer_requests::serve_peer(request, server.clone(), origin.clone());
         return answer.map(|answer| Ok(answer.map_err(HandlerError::of)?.map(Either::Left))).boxed();
     }
-    // A connection without a role gets no place: it ends after this request, or earlier if another one needs room.
+    // A connection without a role gets no place: it ends after this request, or earlier if another one needs
+    // room.
     let role = visitor.role_with_token(server.guard.tokens.get(), request.headers());
     let stays = role.is_some();
     if role == Some(Role::Node) && request.headers().contains_key(KNOWN_VERSION_HEADER) {

@@ -1,5 +1,5 @@
-//! What the server asks of the node behind it, in bytes. `typed` implements this for an application's types, so that the rest of the
-//! server is compiled once and not in every application.
+//! What the server asks of the node behind it, in bytes. `typed` implements this for an application's types,
+//! so that the rest of the server is compiled once and not in every application.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use crate::wire::addressing::NodeName;
 use crate::wire::frame::Frame;
 use crate::wire::handshake::Refusal;
 
-/// Serves the requests of peers. The plain ones come as their body, and fail with the reason why it does not decode. `known` is the
-/// newest version of a cluster that the sender understands.
+/// Serves the requests of peers. The plain ones come as their body, and fail with the reason why it does not
+/// decode. `known` is the newest version of a cluster that the sender understands.
 #[async_trait]
 pub(super) trait PeerService: Send + Sync {
     fn cluster_name(&self) -> String;
@@ -30,7 +30,8 @@ pub(super) trait PeerService: Send + Sync {
     /// Whether a core has started.
     fn is_running(&self) -> bool;
 
-    /// Judges the first frame of a stream. Returns the frame that accepts the peer, and what serves its messages.
+    /// Judges the first frame of a stream. Returns the frame that accepts the peer, and what serves its
+    /// messages.
     ///
     /// # Errors
     /// The refusal to send.
@@ -82,7 +83,8 @@ pub(super) trait StreamService: Send + Sync {
 
     fn append(&self, frame: &Frame) -> Result<Answering, StreamEnd>;
 
-    /// Takes the description of a snapshot. The inner error is the answer if this node has no replica of the group.
+    /// Takes the description of a snapshot. The inner error is the answer if this node has no replica of the
+    /// group.
     fn snapshot(&self, frame: &Frame) -> Result<Result<SnapshotOffer, ServerError>, StreamEnd>;
 }
 

@@ -1,4 +1,5 @@
-//! The part of the server that knows the application's types: it decodes what peers send, passes it on, and encodes the answers.
+//! The part of the server that knows the application's types: it decodes what peers send, passes it on, and
+//! encodes the answers.
 
 use std::sync::Arc;
 
@@ -240,7 +241,8 @@ impl<C: RaftTypeConfig> StreamService for TypedStream<C> {
         };
         let request = match wire::append_from_frame::<C>(frame) {
             Ok(request) => request,
-            // The leader gets this reason too, so that its operator sees it: perhaps its program is the newer one.
+            // The leader gets this reason too, so that its operator sees it: perhaps its program is the newer
+            // one.
             Err(error) => return Ok(failed(self.refuse(error.to_string()))),
         };
         self.check_sender(frame.group, request.header.from)?;

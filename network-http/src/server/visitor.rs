@@ -10,8 +10,8 @@ use crate::role::Role;
 use crate::tls::Certified;
 use crate::tokens::TokenSet;
 
-/// The other end of a connection. Each request that the server passes to the application has it among its extensions. It displays
-/// as words for a log: the name in its certificate, and its address.
+/// The other end of a connection. Each request that the server passes to the application has it among its
+/// extensions. It displays as words for a log: the name in its certificate, and its address.
 #[derive(Clone, Debug)]
 pub struct Visitor(Arc<VisitorState>);
 
@@ -34,8 +34,9 @@ impl Visitor {
         Self(Arc::new(VisitorState { remote, address_serves, certified, lacks_certificate }))
     }
 
-    /// The highest role that both its certificate and the address at which it came allow. A certificate limits it only with
-    /// [`Tls::roles`](crate::Tls::roles). `None` if the certificate names no role, or [is missing](Self::lacks_certificate).
+    /// The highest role that both its certificate and the address at which it came allow. A certificate
+    /// limits it only with [`Tls::roles`](crate::Tls::roles). `None` if the certificate names no role, or [is
+    /// missing](Self::lacks_certificate).
     pub fn role(&self) -> Option<Role> {
         let certified = match &self.0.certified {
             Some(certified) => certified.role?,
@@ -56,8 +57,8 @@ impl Visitor {
         self.0.address_serves
     }
 
-    /// Whether the server requires a certificate, and none was shown. The application sees such a request only for the paths of
-    /// [`Tls::open_to_probes`](crate::Tls::open_to_probes).
+    /// Whether the server requires a certificate, and none was shown. The application sees such a request
+    /// only for the paths of [`Tls::open_to_probes`](crate::Tls::open_to_probes).
     pub fn lacks_certificate(&self) -> bool {
         self.0.lacks_certificate
     }

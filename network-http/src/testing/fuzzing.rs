@@ -1,4 +1,5 @@
-//! This crate's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
+//! This crate's decoders as plain functions, for property tests and fuzzing: see
+//! `openraft_adapters::fuzzing`.
 
 use std::collections::BTreeMap;
 
@@ -240,8 +241,8 @@ const ADMISSION: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-/// Decodes the body of a plain request between nodes, or of its answer: to form or to join a cluster, about a group, or for
-/// entries of the log. The first byte of the input says which.
+/// Decodes the body of a plain request between nodes, or of its answer: to form or to join a cluster, about a
+/// group, or for entries of the log. The first byte of the input says which.
 fn admission(input: &[u8]) -> Result<Vec<u8>, String> {
     fn body<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, String> {
         codec::decode_value::<T>(body).map(|value| codec::encode_value(&value))
@@ -345,7 +346,8 @@ const SNAPSHOT_CONTENT: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-/// Decodes the content of a snapshot. The input has its length and its frames, each with kind, request id and payload.
+/// Decodes the content of a snapshot. The input has its length and its frames, each with kind, request id and
+/// payload.
 fn snapshot_content(input: &[u8]) -> Result<Vec<u8>, String> {
     let (length, frames): (u64, Vec<(u8, u64, Vec<u8>)>) = codec::decode_value(input)?;
     let mut content = SnapshotContent::new(length);

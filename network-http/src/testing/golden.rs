@@ -1,5 +1,5 @@
-//! Checks that every frame and every plain request is still the same as in release 0.1.0 (wire version 4), byte for
-//! byte.
+//! Checks that every frame and every plain request is still the same as in release 0.1.0 (wire version 4),
+//! byte for byte.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

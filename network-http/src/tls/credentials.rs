@@ -1,4 +1,5 @@
-//! What is made from one state of the three files: the settings of both sides, and what others will say of the certificate.
+//! What is made from one state of the three files: the settings of both sides, and what others will say of
+//! the certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +45,8 @@ pub(super) struct Credentials {
 
 impl Credentials {
     /// # Errors
-    /// If no handshake can be made with these contents. Whether it would succeed is a question for [`meet`](Self::meet).
+    /// If no handshake can be made with these contents. Whether it would succeed is a question for
+    /// [`meet`](Self::meet).
     pub(super) fn new(files: &TlsFiles, contents: Contents) -> Result<Self, TlsError> {
         let chain = certificates(&files.cert, &contents.cert)?;
         let key = private_key(&files.key, &contents.key)?;
@@ -159,8 +161,8 @@ fn server_config(
     Ok(Arc::new(server))
 }
 
-/// The server sends a ticket when it has accepted the client's certificate. The client waits for it (`handshake`). But
-/// nothing is kept by which a session could be resumed.
+/// The server sends a ticket when it has accepted the client's certificate. The client waits for it
+/// (`handshake`). But nothing is kept by which a session could be resumed.
 #[derive(Debug)]
 struct Forgetful;
 

@@ -8,7 +8,8 @@ use super::explain;
 use super::files::TlsFiles;
 
 const DAY_S: u64 = 24 * 3_600;
-/// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same time.
+/// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same
+/// time.
 const WARN_WITHIN_S: u64 = 21 * DAY_S;
 
 /// The place of a certificate in the chain from a program to its CA.

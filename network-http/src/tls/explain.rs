@@ -14,7 +14,8 @@ pub(super) fn certificate(error: &Error) -> String {
     use CertificateError as Bad;
     let Error::InvalidCertificate(error) = error else { return format!("cannot be used: {error}") };
     match error {
-        // The signature is wrong if the name of the CA is right, as with two CAs that were made by the same command.
+        // The signature is wrong if the name of the CA is right, as with two CAs that were made by the same
+        // command.
         Bad::UnknownIssuer | Bad::BadSignature => {
             "was not signed by the CA: it signed itself, or another CA did, or a certificate between them is missing"
                 .to_owned()

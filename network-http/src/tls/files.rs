@@ -18,8 +18,8 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// The private key of the certificate, without a password.
     pub key: PathBuf,
-    /// The certificate of the CA that must have signed the certificate of the other side. There may be several: during a
-    /// change of the CA, the old one and the new one.
+    /// The certificate of the CA that must have signed the certificate of the other side. There may be
+    /// several: during a change of the CA, the old one and the new one.
     pub ca: PathBuf,
 }
 
@@ -36,7 +36,8 @@ impl Contents {
         Ok(Self { cert: read(&files.cert)?, key: read(&files.key)?, ca: read(&files.ca)? })
     }
 
-    /// What the files contain now. A pipe is not read again: it is empty, or waits for a writer that never comes.
+    /// What the files contain now. A pipe is not read again: it is empty, or waits for a writer that never
+    /// comes.
     pub(super) fn read_again(&self, files: &TlsFiles) -> Result<Self, TlsError> {
         let again = |file: &Path, before: &[u8]| match file.metadata() {
             Ok(found) if !found.is_file() && !found.is_dir() => Ok(before.to_vec()),

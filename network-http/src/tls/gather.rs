@@ -1,7 +1,7 @@
 //! Writes the frames of an HTTP/2 connection to its socket together.
 //!
-//! When a batch of writes is committed, all its requests get their answers at once. HTTP/2 would write most of them one by one, and a
-//! write to a socket costs as much as the rest of a small request.
+//! When a batch of writes is committed, all its requests get their answers at once. HTTP/2 would write most
+//! of them one by one, and a write to a socket costs as much as the rest of a small request.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,7 +17,8 @@ const HTTP2_PREFACE: &[u8] = b"PRI ";
 /// How many bytes wait at most for others to be written with them.
 const MAX_HELD_BYTES: usize = 16 * 1024;
 
-/// A stream that holds the small writes of HTTP/2 until they are flushed. HTTP/1.1 passes unchanged: it has one request at a time.
+/// A stream that holds the small writes of HTTP/2 until they are flushed. HTTP/1.1 passes unchanged: it has
+/// one request at a time.
 #[derive(Debug)]
 pub(crate) struct Gathering<S> {
     stream: S,

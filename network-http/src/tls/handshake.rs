@@ -34,8 +34,9 @@ pub(crate) struct Rejected {
 }
 
 impl Rejected {
-    /// Closes the connection when the client has closed it, or after a moment. With TLS 1.3, a client may send a request
-    /// before its certificate is checked. If that is unread when the connection closes, the client does not learn why.
+    /// Closes the connection when the client has closed it, or after a moment. With TLS 1.3, a client may
+    /// send a request before its certificate is checked. If that is unread when the connection closes, the
+    /// client does not learn why.
     pub(crate) async fn close(mut self) {
         let (within, bytes) = LINGER;
         let rest = async {
@@ -78,12 +79,13 @@ impl Tls {
         Ok(self.established(stream.into(), &credentials))
     }
 
-    /// Connects to `address` by `tcp`, which also says how long it took; with TLS if `tls` is set and its mode says so. The handshake may take as long as
-    /// `within`, and offers HTTP/2 if the connection will speak it. When this returns,
-    /// the other side has accepted the certificate of this one.
+    /// Connects to `address` by `tcp`, which also says how long it took; with TLS if `tls` is set and its
+    /// mode says so. The handshake may take as long as `within`, and offers HTTP/2 if the connection will
+    /// speak it. When this returns, the other side has accepted the certificate of this one.
     ///
     /// # Errors
-    /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent then.
+    /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent
+    /// then.
     pub(crate) async fn dial<E, F: Future<Output = Result<(TcpStream, Duration), E>>>(
         tls: Option<&Self>,
         address: &str,
@@ -118,8 +120,8 @@ impl Tls {
         let connector = TlsConnector::from(credentials.client.clone());
         let offered = if http2 { vec![HTTP2.to_vec()] } else { Vec::new() };
         let mut stream = connector.with_alpn(offered).connect(server_name(address)?, stream).await?;
-        // The server sends a ticket when it has accepted the certificate. Without this wait, a refusal would come when a
-        // request is already on its way.
+        // The server sends a ticket when it has accepted the certificate. Without this wait, a refusal would
+        // come when a request is already on its way.
         poll_fn(|cx| match Pin::new(&mut stream).poll_fill_buf(cx) {
             Poll::Ready(Ok([])) => Poll::Ready(Err(io::Error::from(io::ErrorKind::UnexpectedEof))),
             Poll::Ready(result) => Poll::Ready(result.map(drop)),

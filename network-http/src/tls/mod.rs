@@ -10,8 +10,8 @@
 //! - `names`: whether a certificate is that of a certain node, and which role it has.
 //! - `explain`: what an error of the handshake means, for an operator.
 //!
-//! Only TLS 1.3 is used, and sessions are not resumed. So certificates are checked for every connection, and one that
-//! has expired, or whose CA was removed, opens no new ones.
+//! Only TLS 1.3 is used, and sessions are not resumed. So certificates are checked for every connection, and
+//! one that has expired, or whose CA was removed, opens no new ones.
 
 mod authorities;
 mod credentials;
@@ -58,14 +58,14 @@ pub(crate) use validity::Validity;
 /// A header in the answer of a node that requires TLS to a request in plain text.
 pub const REQUIRES_TLS_HEADER: &str = "x-raft-requires-tls";
 
-/// What a node does with plain text. A cluster that runs without TLS changes to it in the order of these modes, one node
-/// after the other; each mode works beside the one before and the one after.
+/// What a node does with plain text. A cluster that runs without TLS changes to it in the order of these
+/// modes, one node after the other; each mode works beside the one before and the one after.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
     /// The node takes TLS and plain text, and connects to others in plain text.
     Accept,
-    /// The node takes TLS and plain text, and connects to others by TLS. Only if another node does not speak TLS does it
-    /// connect in plain text.
+    /// The node takes TLS and plain text, and connects to others by TLS. Only if another node does not speak
+    /// TLS does it connect in plain text.
     Prefer,
     /// The node takes and makes only connections with TLS.
     #[default]
@@ -74,11 +74,13 @@ pub enum TlsMode {
 
 /// The certificates of a program, for its server and for its connections to others. Clones share them.
 ///
-/// The other side of a connection must show a certificate that the CA has signed. Whoever connects also checks that the
-/// certificate names the host or IP address that it connects to, as every client of HTTPS does.
+/// The other side of a connection must show a certificate that the CA has signed. Whoever connects also
+/// checks that the certificate names the host or IP address that it connects to, as every client of HTTPS
+/// does.
 ///
-/// The cryptography is that of `ring`. An application that needs another one, for example a post-quantum key exchange,
-/// installs it with `CryptoProvider::install_default` of `rustls` 0.23 before it calls [`open`](Self::open).
+/// The cryptography is that of `ring`. An application that needs another one, for example a post-quantum key
+/// exchange, installs it with `CryptoProvider::install_default` of `rustls` 0.23 before it calls
+/// [`open`](Self::open).
 ///
 /// ```no_run
 /// use openraft_network_http::{Tls, TlsFiles};
@@ -124,7 +126,8 @@ impl Tls {
     /// Reads the files. The mode is [`TlsMode::Require`].
     ///
     /// # Errors
-    /// If a file cannot be read, or if the others would refuse the certificate: it has expired, or the CA has not signed it.
+    /// If a file cannot be read, or if the others would refuse the certificate: it has expired, or the CA has
+    /// not signed it.
     pub fn open(files: TlsFiles) -> Result<Self, TlsError> {
         let credentials = Credentials::new(&files, Contents::read(&files)?)?;
         credentials.meet(&Demand::Signed(Side::Client), &files, UnixTime::now())?;
@@ -148,19 +151,21 @@ impl Tls {
         Self { mode, ..self }
     }
 
-    /// Binds the id of every node to its certificate: the certificate of node 3 of the cluster `shop` must have the DNS
-    /// name `node-3.shop`, in addition to the host at which it is reached. Without this, whoever has a certificate of the CA
-    /// can take part as any node. Set it on all nodes.
+    /// Binds the id of every node to its certificate: the certificate of node 3 of the cluster `shop` must
+    /// have the DNS name `node-3.shop`, in addition to the host at which it is reached. Without this, whoever
+    /// has a certificate of the CA can take part as any node. Set it on all nodes.
     #[must_use]
     pub fn node_names(self) -> Self {
         Self { names: self.names.max(Names::NodeIds), ..self }
     }
 
-    /// Gives each certificate the [role](crate::Role) that its DNS names state. In the cluster `shop`, these are `node-3.shop`,
-    /// `operator.shop`, `client.shop` and `monitor.shop`. The last three may have their holder in front, as in
-    /// `alice.operator.shop`. A certificate without such a name has no role. Without this, every certificate has all rights.
+    /// Gives each certificate the [role](crate::Role) that its DNS names state. In the cluster `shop`, these
+    /// are `node-3.shop`, `operator.shop`, `client.shop` and `monitor.shop`. The last three may have their
+    /// holder in front, as in `alice.operator.shop`. A certificate without such a name has no role. Without
+    /// this, every certificate has all rights.
     ///
-    /// This includes [`node_names`](Self::node_names), and a server with it refuses plain text in every mode. Set it on all nodes.
+    /// This includes [`node_names`](Self::node_names), and a server with it refuses plain text in every mode.
+    /// Set it on all nodes.
     #[must_use]
     pub fn roles(self) -> Self {
         Self { names: Names::Roles, ..self }
@@ -171,8 +176,9 @@ impl Tls {
         self.names == Names::Roles
     }
 
-    /// Lets a server pass `GET` and `HEAD` of these paths to its application although they come in plain text or without a
-    /// certificate, as the probes of Kubernetes do. The connection ends after the answer. `openraft-node` sets this itself.
+    /// Lets a server pass `GET` and `HEAD` of these paths to its application although they come in plain text
+    /// or without a certificate, as the probes of Kubernetes do. The connection ends after the answer.
+    /// `openraft-node` sets this itself.
     #[must_use]
     pub fn open_to_probes(self, paths: impl IntoIterator<Item = String>) -> Self {
         Self { probes: paths.into_iter().collect(), ..self }
@@ -182,7 +188,8 @@ impl Tls {
         self.probes.iter().any(|open| open == path)
     }
 
-    /// Checks that certificates can be bound to the nodes of this cluster, if [`node_names`](Self::node_names) asks for it.
+    /// Checks that certificates can be bound to the nodes of this cluster, if
+    /// [`node_names`](Self::node_names) asks for it.
     ///
     /// # Errors
     /// If the name of the cluster cannot be a part of a DNS name.

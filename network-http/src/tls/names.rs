@@ -34,8 +34,8 @@ pub(crate) struct Certified {
     pub(crate) role: Option<Role>,
 }
 
-/// The role that a DNS name gives in `cluster`: `node-ID.CLUSTER`, or `ROLE.CLUSTER` and `HOLDER.ROLE.CLUSTER` for the others. A
-/// wildcard gives none, because it is usually meant for hosts.
+/// The role that a DNS name gives in `cluster`: `node-ID.CLUSTER`, or `ROLE.CLUSTER` and
+/// `HOLDER.ROLE.CLUSTER` for the others. A wildcard gives none, because it is usually meant for hosts.
 fn role_of(name: &str, cluster: &str) -> Option<Role> {
     let name = name.to_ascii_lowercase();
     let labels = name.strip_suffix(&cluster.to_ascii_lowercase())?.strip_suffix('.')?;

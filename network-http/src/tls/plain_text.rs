@@ -1,5 +1,5 @@
-//! Tracks the hosts that still connect in plain text while a cluster changes to TLS. When there are none, the operator
-//! can require TLS.
+//! Tracks the hosts that still connect in plain text while a cluster changes to TLS. When there are none, the
+//! operator can require TLS.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -31,17 +31,18 @@ impl Default for Renewal {
 }
 
 impl Tls {
-    /// Says that these are the certificates of node `id` of `cluster`, which others reach at `address` (`host:port`). From
-    /// now on, [`reload`](Self::reload) also checks that a new certificate names this host, and this node if
-    /// [`node_names`](Self::node_names) is set. If the present one does not, this logs a warning. `openraft-node` calls it.
+    /// Says that these are the certificates of node `id` of `cluster`, which others reach at `address`
+    /// (`host:port`). From now on, [`reload`](Self::reload) also checks that a new certificate names this
+    /// host, and this node if [`node_names`](Self::node_names) is set. If the present one does not, this logs
+    /// a warning. `openraft-node` calls it.
     pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
         let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
         let names = handshake::server_name(address).ok().into_iter().chain(bound);
         self.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::NodeName)));
     }
 
-    /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the others may reach
-    /// this node through a proxy with a certificate of its own.
+    /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the
+    /// others may reach this node through a proxy with a certificate of its own.
     fn expect(&self, demands: impl IntoIterator<Item = Demand>) {
         let mut renewal = self.loaded.renewal.lock();
         for demand in demands {
@@ -55,17 +56,19 @@ impl Tls {
         }
     }
 
-    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. A running server does this
-    /// every ten seconds.
+    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. A running
+    /// server does this every ten seconds.
     ///
-    /// New connections then use the new certificates. Open ones go on, except those whose other side has a certificate of a CA
-    /// that was removed: they are closed, provided that the new CAs accept this program's own certificate.
+    /// New connections then use the new certificates. Open ones go on, except those whose other side has a
+    /// certificate of a CA that was removed: they are closed, provided that the new CAs accept this program's
+    /// own certificate.
     ///
     /// # Errors
-    /// If the new files cannot be used, or if others would refuse the new certificate where they accept the one in use: as a
-    /// client's, or on a server also as a server's and for its [names](Self::used_by_node). The old certificates stay in use
-    /// then. Each later call tries again, because a certificate may only be early. While the same files are still refused, it
-    /// returns `Ok(false)`, so that the reason can be logged once.
+    /// If the new files cannot be used, or if others would refuse the new certificate where they accept the
+    /// one in use: as a client's, or on a server also as a server's and for its [names](Self::used_by_node).
+    /// The old certificates stay in use then. Each later call tries again, because a certificate may only be
+    /// early. While the same files are still refused, it returns `Ok(false)`, so that the reason can be
+    /// logged once.
     pub fn reload(&self) -> Result<bool, TlsError> {
         self.reload_at(UnixTime::now())
     }
@@ -111,7 +114,8 @@ impl Tls {
         faults.dedup();
         faults.iter().for_each(warn_of);
 
-        // A list of CAs that refuses even this program may be a mistake, and the open connections may be all that still works.
+        // A list of CAs that refuses even this program may be a mistake, and the open connections may be all
+        // that still works.
         if new.meet(&Demand::Signed(Side::Client), files, now).is_err() {
             self.loaded.open.keep_all();
         } else if let closed @ 1.. = self.loaded.open.keep_only(&new.authorities) {
@@ -141,8 +145,8 @@ impl Tls {
         }
     }
 
-    /// What a server does regularly: it reads changed files, and logs whether a certificate ends soon and whether plain text is
-    /// still in use. Never completes.
+    /// What a server does regularly: it reads changed files, and logs whether a certificate ends soon and
+    /// whether plain text is still in use. Never completes.
     pub(crate) async fn keep_loaded(self) {
         self.expect([Demand::Signed(Side::Server)]);
         self.remind();

@@ -81,7 +81,8 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         self.poll_io(Half::Read, cx, |stream, cx| stream.poll_read(cx, buf)).map_err(|error| {
             match error.kind() {
-                // The other process was killed, for example. The TLS library says more than an operator needs.
+                // The other process was killed, for example. The TLS library says more than an operator
+                // needs.
                 io::ErrorKind::UnexpectedEof => {
                     io::Error::new(error.kind(), "the other side ended the connection")
                 }

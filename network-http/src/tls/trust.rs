@@ -1,6 +1,7 @@
 //! The open connections of a program, so that it can close those of a CA that it no longer trusts.
 //!
-//! TLS checks a certificate only in the handshake. Without this, a stolen key would work as long as its connection lasts.
+//! TLS checks a certificate only in the handshake. Without this, a stolen key would work as long as its
+//! connection lasts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,8 +25,8 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
-    /// Whether these CAs would have accepted it too. The time is that of the handshake, so that expiry closes no connection:
-    /// a cluster whose certificates have all expired keeps running.
+    /// Whether these CAs would have accepted it too. The time is that of the handshake, so that expiry closes
+    /// no connection: a cluster whose certificates have all expired keeps running.
     fn passes(&self, authorities: &Authorities) -> bool {
         authorities.include(&self.by) || authorities.verify(&self.chain, self.side, self.at).is_ok()
     }
@@ -72,7 +73,8 @@ impl OpenConnections {
         open.next_key += 1;
         open.connections.insert(key, watched.clone());
         drop(open);
-        // A handshake uses the CAs of its beginning, and the other side can delay its end until after a reload.
+        // A handshake uses the CAs of its beginning, and the other side can delay its end until after a
+        // reload.
         if let Some(trusted) = trusted {
             watched.judge(&trusted);
         }
@@ -110,7 +112,8 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Polls `io` as long as the trust lasts. When it is withdrawn, a task that waits here is woken, and gets an error.
+    /// Polls `io` as long as the trust lasts. When it is withdrawn, a task that waits here is woken, and gets
+    /// an error.
     pub(super) fn guard<T>(
         &self,
         half: Half,

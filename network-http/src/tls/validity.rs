@@ -1,4 +1,5 @@
-//! When a certificate begins and ends (RFC 5280, 4.1.2.5). The TLS library checks these dates, but does not tell them.
+//! When a certificate begins and ends (RFC 5280, 4.1.2.5). The TLS library checks these dates, but does not
+//! tell them.
 //!
 //! Nothing is trusted because of what is read here, and only this program's own files are read.
 

@@ -1,4 +1,5 @@
-//! `TokenSet`: the secrets that a program accepts, and the one that it sends. `file` has the format of their file.
+//! `TokenSet`: the secrets that a program accepts, and the one that it sends. `file` has the format of their
+//! file.
 
 mod file;
 #[cfg(test)]
@@ -34,20 +35,21 @@ struct SharedTokens {
     file: PathBuf,
     /// There is at least one. The first is sent.
     lines: RwLock<Vec<Line>>,
-    /// Why the file was last refused, so that this is logged once. Whoever reloads holds the lock, so that an older state of the
-    /// file cannot replace a newer one.
+    /// Why the file was last refused, so that this is logged once. Whoever reloads holds the lock, so that an
+    /// older state of the file cannot replace a newer one.
     refused: Mutex<Option<String>>,
     changed: Notify,
 }
 
 impl TokenSet {
-    /// Reads a file with a token in each line. The first is sent, and all are accepted. A line is `TOKEN`, `TOKEN ROLE` or
-    /// `TOKEN ROLE NAME`: see [`Role`]. A token without a role has every right. The name is for the log.
+    /// Reads a file with a token in each line. The first is sent, and all are accepted. A line is `TOKEN`,
+    /// `TOKEN ROLE` or `TOKEN ROLE NAME`: see [`Role`]. A token without a role has every right. The name is
+    /// for the log.
     ///
     /// # Errors
-    /// If the file cannot be read, is larger than 64 KiB or has no token; if a token is shorter than 20 characters or has
-    /// other characters than letters, digits and `-._~+/=`; if a role is unknown, or a token has two. The text
-    /// says which file, and why.
+    /// If the file cannot be read, is larger than 64 KiB or has no token; if a token is shorter than 20
+    /// characters or has other characters than letters, digits and `-._~+/=`; if a role is unknown, or a
+    /// token has two. The text says which file, and why.
     pub fn open(file: &Path) -> io::Result<Self> {
         let file = file.to_owned();
         let lines = RwLock::new(file::read(&file).map_err(io::Error::other)?);
@@ -64,8 +66,8 @@ impl TokenSet {
         self.lines()[0].holder.role
     }
 
-    /// Whose token a request with these headers has; `None` if it has none of them. The time that this takes does not depend on
-    /// how much of a wrong token is right.
+    /// Whose token a request with these headers has; `None` if it has none of them. The time that this takes
+    /// does not depend on how much of a wrong token is right.
     pub fn holder(&self, headers: &HeaderMap) -> Option<TokenHolder> {
         let given = secret_in(headers)?;
         self.lines().iter().find(|line| line.secret().ct_eq(given).into()).map(|line| line.holder.clone())
@@ -76,8 +78,8 @@ impl TokenSet {
         secret_in(headers).is_some_and(|given| self.lines()[0].secret().ct_eq(given).into())
     }
 
-    /// Reads the file again, and logs what has come of it. If it cannot be used, the present tokens stay. A running server does
-    /// this every ten seconds.
+    /// Reads the file again, and logs what has come of it. If it cannot be used, the present tokens stay. A
+    /// running server does this every ten seconds.
     pub fn reload(&self) {
         let SharedTokens { file, lines, refused, changed } = &*self.0;
         let mut refused = refused.lock();

@@ -1,7 +1,8 @@
 //! For whom a question about a group is meant, and who has answered it. Without I/O.
 //!
-//! These questions have no handshake, and their bodies name the cluster only by its name. So two headers carry the ids. In a
-//! request they name the node that is meant, and in an answer the node that gives it. Release 0.2.0 neither sends nor reads them.
+//! These questions have no handshake, and their bodies name the cluster only by its name. So two headers
+//! carry the ids. In a request they name the node that is meant, and in an answer the node that gives it.
+//! Release 0.2.0 neither sends nor reads them.
 
 use http::{HeaderMap, HeaderValue};
 use openraft_adapters::Identity;

@@ -1,5 +1,5 @@
-//! The frame: one message on a stream. Its length is checked before memory is allocated, and its content has a
-//! checksum.
+//! The frame: one message on a stream. Its length is checked before memory is allocated, and its content has
+//! a checksum.
 //!
 //! ```text
 //! offset  bytes
@@ -62,7 +62,8 @@ pub enum Kind {
     /// The made-up message of the release after this one, for clusters of its version.
     #[cfg(feature = "next-release")]
     MadeUp = 18,
-    /// The receiver has a place for a snapshot, or for the rest of one. Sent only to a peer that can resume a transfer.
+    /// The receiver has a place for a snapshot, or for the rest of one. Sent only to a peer that can resume a
+    /// transfer.
     SnapshotReady = 19,
 }
 
@@ -136,8 +137,8 @@ pub enum FrameError {
     Truncated,
 }
 
-/// Encodes a frame as pieces that must be sent one after another. The first one is the head with the `small` part of
-/// the payload. The `bulk` parts follow, and are not copied. `None` if the payload is 4 GiB or more.
+/// Encodes a frame as pieces that must be sent one after another. The first one is the head with the `small`
+/// part of the payload. The `bulk` parts follow, and are not copied. `None` if the payload is 4 GiB or more.
 pub fn encode(group: u64, kind: Kind, request_id: u64, small: &[u8], bulk: Vec<Bytes>) -> Option<Vec<Bytes>> {
     let length = u32::try_from(small.len() + bulk.iter().map(Bytes::len).sum::<usize>()).ok()?;
     let mut head = BytesMut::with_capacity(HEAD_BYTES + small.len());
@@ -169,7 +170,8 @@ pub fn encode_small(group: u64, kind: Kind, request_id: u64, payload: &[u8]) -> 
 
 /// Turns bytes into frames as they arrive. It does no I/O.
 ///
-/// It never allocates more than 64 KiB, or twice the size of the part of a frame that has arrived if that is more.
+/// It never allocates more than 64 KiB, or twice the size of the part of a frame that has arrived if that is
+/// more.
 #[derive(Debug)]
 pub struct FrameDecoder {
     limit: u32,
@@ -203,8 +205,8 @@ impl FrameDecoder {
         self.head_len == 0
     }
 
-    /// Takes bytes from `input` up to the end of one frame and returns that frame, or takes all of them and returns
-    /// `None`.
+    /// Takes bytes from `input` up to the end of one frame and returns that frame, or takes all of them and
+    /// returns `None`.
     ///
     /// # Errors
     /// If the bytes are not a frame. The decoder cannot be used after this.
@@ -223,8 +225,8 @@ impl FrameDecoder {
             }
         };
         let take = input.len().min(body.length - body.payload.len());
-        // The buffer grows with the bytes that have arrived, and not to the length that the head claims. At the end it
-        // has exactly the length of the payload.
+        // The buffer grows with the bytes that have arrived, and not to the length that the head claims. At
+        // the end it has exactly the length of the payload.
         if body.payload.capacity() - body.payload.len() < take {
             let grow = take.max(body.payload.len()).min(body.length - body.payload.len());
             body.payload.reserve_exact(grow);

@@ -1,4 +1,5 @@
-//! Which nodes may exchange messages: how the server judges a hello, and how the client judges the answer. Without I/O.
+//! Which nodes may exchange messages: how the server judges a hello, and how the client judges the answer.
+//! Without I/O.
 
 use bytes::Bytes;
 use openraft_adapters::Identity;
@@ -25,8 +26,9 @@ impl Refusal {
     }
 }
 
-/// Whether a message may name `stated` as its sender if `peer` shook hands on its connection. In the first group, a node
-/// has the store of its directory. In other groups, it has a store for each group, which the group's members check.
+/// Whether a message may name `stated` as its sender if `peer` shook hands on its connection. In the first
+/// group, a node has the store of its directory. In other groups, it has a store for each group, which the
+/// group's members check.
 pub(crate) fn may_speak<NID: NodeId>(peer: Replica<NID>, group: u64, stated: Replica<NID>) -> bool {
     stated.node_id == peer.node_id && (group != FIRST_GROUP || stated.store_id == peer.store_id)
 }
@@ -42,8 +44,8 @@ pub(crate) fn judge_version(known: ClusterVersion, cluster: ClusterVersion) -> R
     Err(Refusal { reason: wire::outdated("your", known, cluster), lasting: true })
 }
 
-/// Decides for the server whether it accepts the sender of a hello, and returns this peer. `running` says whether this
-/// node serves peers yet.
+/// Decides for the server whether it accepts the sender of a hello, and returns this peer. `running` says
+/// whether this node serves peers yet.
 ///
 /// # Errors
 /// The refusal to send, if it does not.

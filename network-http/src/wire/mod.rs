@@ -25,24 +25,25 @@ use serde::{Deserialize, Serialize};
 use crate::options::MAX_SMALL_FRAME_BYTES;
 use frame::{Frame, Kind};
 
-/// The version of the frames between peers. Every node states it first. Release 0.1.0 refuses any other version, so
-/// this number does not change for later additions. Instead, a node says in a header (`x-raft-cluster-version-known`)
-/// which additions it understands, and uses them only if the version of the cluster allows it.
+/// The version of the frames between peers. Every node states it first. Release 0.1.0 refuses any other
+/// version, so this number does not change for later additions. Instead, a node says in a header
+/// (`x-raft-cluster-version-known`) which additions it understands, and uses them only if the version of the
+/// cluster allows it.
 pub const WIRE_VERSION: u16 = 4;
 
 /// The header with the wire version, in every plain request between nodes and in its answer.
 pub(crate) const VERSION_HEADER: &str = "x-raft-wire-version";
 
-/// The header with the newest version of a cluster that the sender understands, in every request between nodes and in
-/// its answer. Release 0.1.0 ignores it and does not send it.
+/// The header with the newest version of a cluster that the sender understands, in every request between
+/// nodes and in its answer. Release 0.1.0 ignores it and does not send it.
 ///
-/// If an application's own request from one node to another has this header, its connection takes none of the places for
-/// clients.
+/// If an application's own request from one node to another has this header, its connection takes none of the
+/// places for clients.
 pub const KNOWN_VERSION_HEADER: &str = "x-raft-cluster-version-known";
 
-/// The header of a request to send a snapshot, and of its answer, with which a node says that it can resume a transfer that
-/// broke. Release 0.1.0 ignores it and does not send it. If both nodes say so, the receiver sends
-/// [`Kind::SnapshotReady`] twice: after the handshake, and after the description of the snapshot.
+/// The header of a request to send a snapshot, and of its answer, with which a node says that it can resume a
+/// transfer that broke. Release 0.1.0 ignores it and does not send it. If both nodes say so, the receiver
+/// sends [`Kind::SnapshotReady`] twice: after the handshake, and after the description of the snapshot.
 pub(crate) const RESUME_HEADER: &str = "x-raft-snapshot-resume";
 
 /// The newest version of a cluster that the sender of these headers understands.
@@ -100,13 +101,14 @@ pub(crate) const FORM_PATH: &str = "/raft/form";
 pub(crate) const JOIN_PATH: &str = "/raft/join";
 /// The path of requests for entries or for a snapshot. Earlier releases answer 404.
 pub(crate) const REPAIR_PATH: &str = "/raft/repair";
-/// The path at which a node says whether it sends the same token as the one that asks. Earlier releases answer 404.
+/// The path at which a node says whether it sends the same token as the one that asks. Earlier releases
+/// answer 404.
 pub(crate) const TOKEN_PATH: &str = "/raft/token";
 /// The path of requests about groups other than the first. Releases that know only one group answer 404.
 pub(crate) const GROUP_PATH: &str = "/raft/group";
 
-/// The first message on a stream: which node connects, to which node, and in which cluster. On the wire, the wire
-/// version comes before it.
+/// The first message on a stream: which node connects, to which node, and in which cluster. On the wire, the
+/// wire version comes before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello<NID> {
     pub(crate) cluster_name: String,
@@ -122,8 +124,8 @@ impl<NID> Hello<NID> {
     }
 }
 
-/// The answer to a [`Hello`]. On the wire, the wire version comes before it. The format of a refusal must stay the same
-/// in every version, so that a peer with another version can read it.
+/// The answer to a [`Hello`]. On the wire, the wire version comes before it. The format of a refusal must
+/// stay the same in every version, so that a peer with another version can read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HelloReply<NID> {
     Refused {
@@ -163,8 +165,8 @@ pub(crate) struct SnapshotEnd {
     pub(crate) crc32: u32,
 }
 
-/// How much of a snapshot's content the receiver has already, and the checksum of that part. Before the receiver has the
-/// description of the snapshot, both are 0.
+/// How much of a snapshot's content the receiver has already, and the checksum of that part. Before the
+/// receiver has the description of the snapshot, both are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotReady {
     pub(crate) bytes: u64,
@@ -205,7 +207,8 @@ pub(crate) fn to_versioned_frame<T: Serialize>(kind: Kind, version: u16, value: 
     frame::encode_small(FIRST_GROUP, kind, 0, &payload)
 }
 
-/// The wire version at the beginning of a payload, and the rest of the payload, whose format depends on the version.
+/// The wire version at the beginning of a payload, and the rest of the payload, whose format depends on the
+/// version.
 pub(crate) fn split_version(frame: &Frame) -> Result<(u16, &[u8]), PayloadError> {
     let (version, rest) = frame
         .payload
@@ -214,14 +217,15 @@ pub(crate) fn split_version(frame: &Frame) -> Result<(u16, &[u8]), PayloadError>
     Ok((u16::from_le_bytes(*version), rest))
 }
 
-/// Decodes the value after a wire version. The caller has checked that the version is the one of this program.
+/// Decodes the value after a wire version. The caller has checked that the version is the one of this
+/// program.
 pub(crate) fn from_versioned<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, PayloadError> {
     from_bytes(kind, bytes)
 }
 
-/// Encodes an append as the pieces of its frame: the length of the header, the header in postcard, and the entries as
-/// they are stored. The entries are not copied. If the payload would be larger than `max_bytes`, returns its size as
-/// `Err`.
+/// Encodes an append as the pieces of its frame: the length of the header, the header in postcard, and the
+/// entries as they are stored. The entries are not copied. If the payload would be larger than `max_bytes`,
+/// returns its size as `Err`.
 pub(crate) fn append_to_frame<C: RaftTypeConfig>(
     group: u64,
     request_id: u64,
@@ -240,8 +244,8 @@ pub(crate) fn append_to_frame<C: RaftTypeConfig>(
     frame::encode(group, Kind::Append, request_id, &small, bulk).ok_or(size)
 }
 
-/// Decodes the append in a frame. The entries are not copied: they refer to the frame's bytes, which will also be
-/// stored.
+/// Decodes the append in a frame. The entries are not copied: they refer to the frame's bytes, which will
+/// also be stored.
 pub(crate) fn append_from_frame<C: RaftTypeConfig>(
     frame: &Frame,
 ) -> Result<AppendEntriesRequest<C>, PayloadError> {

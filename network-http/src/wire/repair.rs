@@ -1,7 +1,8 @@
-//! A node's requests for what is damaged on its own disk: entries of another node's log, and parts of its snapshot. Their form
-//! on the wire.
+//! A node's requests for what is damaged on its own disk: entries of another node's log, and parts of its
+//! snapshot. Their form on the wire.
 //!
-//! They are plain requests on connections of their own, so that neither appends nor heartbeats wait behind the data.
+//! They are plain requests on connections of their own, so that neither appends nor heartbeats wait behind
+//! the data.
 
 use bytes::Bytes;
 use openraft_adapters::{

@@ -1,4 +1,5 @@
-//! A node with everything but a core: a real server and network, and a `RaftServer` that notes what reaches it.
+//! A node with everything but a core: a real server and network, and a `RaftServer` that notes what reaches
+//! it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

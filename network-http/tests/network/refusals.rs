@@ -30,7 +30,8 @@ async fn every_reason_for_a_refusal_reaches_the_one_who_connected_and_the_server
         let network = network_from(identity, target, node.addr, HttpOptions::default());
         let error = soon(network.heartbeat(heartbeat(1), LONG)).await.unwrap_err();
         assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason.contains(words)), "{error}");
-        // An attempt during the pause gets the same error without connecting. All kinds of streams share the pause.
+        // An attempt during the pause gets the same error without connecting. All kinds of streams share the
+        // pause.
         assert_eq!(soon(network.heartbeat(heartbeat(2), LONG)).await.unwrap_err(), error);
         assert_eq!(soon(network.append(append(1, 10), LONG)).await.unwrap_err(), error);
     }

@@ -96,7 +96,8 @@ async fn a_source_that_fails_half_way_ends_the_transfer() {
 async fn heartbeats_go_on_while_a_snapshot_is_sent() {
     let node = fake::node(2).await;
     let network = node.network();
-    // The receiver takes no chunk until all heartbeats are answered. So one that waits for the snapshot never ends.
+    // The receiver takes no chunk until all heartbeats are answered. So one that waits for the snapshot never
+    // ends.
     node.raft.hold_writes.send_replace(true);
     let transfer = network.snapshot(header(), Box::new(source(40 * MIB)), LONG);
     let beats = async {

@@ -1,5 +1,5 @@
-//! Programs of two releases. Each sends its newest version in a header, and the cluster's version decides which nodes
-//! may take part.
+//! Programs of two releases. Each sends its newest version in a header, and the cluster's version decides
+//! which nodes may take part.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -1,4 +1,5 @@
-//! `Group`: writes to one group and reads from it, through this node's replica. [`Node`](crate::Node) uses it for the group 0.
+//! `Group`: writes to one group and reads from it, through this node's replica. [`Node`](crate::Node) uses it
+//! for the group 0.
 
 use std::fmt;
 
@@ -12,7 +13,8 @@ use crate::error::ReadyError;
 use crate::observe::report::NodeStatus;
 use crate::raft_node::RaftNode;
 
-/// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being removed.
+/// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being
+/// removed.
 pub struct Group<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     state: SharedApp<A>,
@@ -44,7 +46,8 @@ impl<A: Protocol> Group<A> {
         self.node.replica.group().unwrap_or(0)
     }
 
-    /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to the leader.
+    /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to
+    /// the leader.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
@@ -55,7 +58,8 @@ impl<A: Protocol> Group<A> {
         self.node.write(command).await.map(|written| written.reply)
     }
 
-    /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its cluster has.
+    /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its
+    /// cluster has.
     ///
     /// # Errors
     /// Like [`RaftNode::open_session`].
@@ -86,8 +90,8 @@ impl<A: Protocol> Group<A> {
         self.node.ready().await
     }
 
-    /// Waits until this replica has stopped, and returns the reason, for example that the application panicked. It is
-    /// [`Fatal::Stopped`] if the replica was removed, or the node was shut down.
+    /// Waits until this replica has stopped, and returns the reason, for example that the application
+    /// panicked. It is [`Fatal::Stopped`] if the replica was removed, or the node was shut down.
     pub async fn stopped(&self) -> Fatal {
         self.node.stopped().await
     }
@@ -113,7 +117,8 @@ impl<A: Protocol> Group<A> {
         self.node.remove_member(id).await
     }
 
-    /// Removes the replica of the node `id`, even if the remaining voters do not answer; see [`RaftNode::force_remove_member`].
+    /// Removes the replica of the node `id`, even if the remaining voters do not answer; see
+    /// [`RaftNode::force_remove_member`].
     ///
     /// # Errors
     /// Like [`RaftNode::force_remove_member`].

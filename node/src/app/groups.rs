@@ -1,4 +1,5 @@
-//! The groups of a node: partitions of the application's data, each with a log, a leader and members of its own.
+//! The groups of a node: partitions of the application's data, each with a log, a leader and members of its
+//! own.
 
 use std::fmt;
 use std::sync::Arc;
@@ -49,9 +50,10 @@ impl<A: App> GroupStates<A> {
     }
 }
 
-/// The groups of a node, besides the one that every node has. A group has the same application, with a state of its own: a
-/// partition of the data, for example. It has its own log and leader, and only the nodes that joined it are members. All groups
-/// share the node's port, its connections and its directory. After a restart, they come back by themselves.
+/// The groups of a node, besides the one that every node has. A group has the same application, with a state
+/// of its own: a partition of the data, for example. It has its own log and leader, and only the nodes that
+/// joined it are members. All groups share the node's port, its connections and its directory. After a
+/// restart, they come back by themselves.
 ///
 /// ```no_run
 /// # use openraft_node::{App, Consistency, Node};
@@ -87,15 +89,17 @@ impl<A: Protocol> Groups<A> {
         self.node.groups().ok_or(GroupError::Stopped)
     }
 
-    /// Creates a group with this node as its only member. If this node has a replica of the group already, returns that one.
-    /// So a program may call this at every start. If the replica has lost its snapshot, this waits until another member sends one.
+    /// Creates a group with this node as its only member. If this node has a replica of the group already,
+    /// returns that one. So a program may call this at every start. If the replica has lost its snapshot,
+    /// this waits until another member sends one.
     ///
-    /// The node first asks the other members of the cluster whether they have a group with this number. It waits at most a second
-    /// for those that do not answer. If only they have the group, this creates a twin: see [`MultiRaft::lead`].
+    /// The node first asks the other members of the cluster whether they have a group with this number. It
+    /// waits at most a second for those that do not answer. If only they have the group, this creates a twin:
+    /// see [`MultiRaft::lead`].
     ///
     /// # Errors
-    /// [`GroupError::Exists`] if another member has the group, or this node has left it: [`join`](Self::join) it then. For the
-    /// others, see [`GroupError`].
+    /// [`GroupError::Exists`] if another member has the group, or this node has left it: [`join`](Self::join)
+    /// it then. For the others, see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
@@ -104,16 +108,17 @@ impl<A: Protocol> Groups<A> {
         self.found(group)
     }
 
-    /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is enough; if there are
-    /// none, all nodes of the cluster are asked. The replica becomes a voter by itself as soon as it has caught up. This may
-    /// take any time, for example while no member runs: use a timeout of your own. If this node has a replica of the group
-    /// already, returns that one.
+    /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is
+    /// enough; if there are none, all nodes of the cluster are asked. The replica becomes a voter by itself
+    /// as soon as it has caught up. This may take any time, for example while no member runs: use a timeout
+    /// of your own. If this node has a replica of the group already, returns that one.
     ///
     /// # Errors
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave) ends this.
+    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave)
+    /// ends this.
     pub async fn join<S: Into<String>>(
         &self,
         group: u64,
@@ -134,8 +139,8 @@ impl<A: Protocol> Groups<A> {
         self.found(group)
     }
 
-    /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot leave:
-    /// [`destroy`](Self::destroy) the group instead.
+    /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot
+    /// leave: [`destroy`](Self::destroy) the group instead.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -176,7 +181,8 @@ impl<A: Protocol> Groups<A> {
         self.node.group_list()
     }
 
-    /// A number that changes when the groups of this node, their leaders or their members do: see [`MultiRaft::revision`].
+    /// A number that changes when the groups of this node, their leaders or their members do: see
+    /// [`MultiRaft::revision`].
     pub fn revision(&self) -> u64 {
         self.node.groups().map_or(0, |groups| groups.revision())
     }

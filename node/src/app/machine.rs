@@ -1,10 +1,11 @@
 //! `AppMachine`: the state machine for an [`App`], with its snapshots in a store.
 //!
-//! The state is only in memory. The log and the current snapshot are durable: a start restores the snapshot, and the
-//! core applies the entries after it again. The snapshot also contains the log id up to which it is applied. So after a
-//! crash, the two always fit together.
+//! The state is only in memory. The log and the current snapshot are durable: a start restores the snapshot,
+//! and the core applies the entries after it again. The snapshot also contains the log id up to which it is
+//! applied. So after a crash, the two always fit together.
 //!
-//! In front of the application's state, a snapshot has the client sessions, if the version of the cluster knows them.
+//! In front of the application's state, a snapshot has the client sessions, if the version of the cluster
+//! knows them.
 
 use std::any::Any;
 use std::fmt::{Debug, Display};
@@ -31,8 +32,8 @@ pub(crate) struct AppMachine<A: App> {
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
     sessions: ClientSessions<NodeTypes<A>>,
-    /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program do not
-    /// change while it runs, so one test is enough.
+    /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program
+    /// do not change while it runs, so one test is enough.
     read_back: Arc<AtomicBool>,
 }
 
@@ -185,8 +186,8 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<NodeTypes<A>>) -> Result<(), StorageError> {
-        // Restore the snapshot before it becomes the current one. Otherwise, if it cannot be restored, the next start
-        // would fail too.
+        // Restore the snapshot before it becomes the current one. Otherwise, if it cannot be restored, the
+        // next start would fail too.
         let received = self.snapshots.received(meta);
         let received = received.or_else(|| self.snapshots.current().filter(|current| current.meta == *meta));
         let Some(received) = received else {

@@ -1,7 +1,7 @@
 //! Runs an [`App`](crate::App): its state machine, and the handles through which a program uses it.
 //!
-//! `node`, `group` and `groups` are the handles. `machine` is the state machine; it keeps the state in `shared`, runs slow code on
-//! `threads`, and writes `snapshots` through a `pipe`.
+//! `node`, `group` and `groups` are the handles. `machine` is the state machine; it keeps the state in
+//! `shared`, runs slow code on `threads`, and writes `snapshots` through a `pipe`.
 
 pub(crate) mod group;
 pub(crate) mod groups;

@@ -12,8 +12,8 @@ use crate::error::ReadyError;
 use crate::observe::report::NodeStatus;
 use crate::raft_node::RaftNode;
 
-/// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
-/// for unfinished requests; [`shutdown`](Node::shutdown) does.
+/// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and
+/// does not wait for unfinished requests; [`shutdown`](Node::shutdown) does.
 ///
 /// It consists of a [`RaftNode`] and the application's state.
 pub struct Node<A: Protocol> {
@@ -35,11 +35,12 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires. Every
-    /// node can do this.
+    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
+    /// Every node can do this.
     ///
     /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are off.
+    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
+    /// off.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -47,11 +48,11 @@ impl<A: App> Node<A> {
         self.own.read(query, consistency).await
     }
 
-    /// Calls `look` with the present state of this node, and returns its result. No commands are applied meanwhile. The
-    /// state may be old: call [`RaftNode::confirm_read`] before, if that matters.
+    /// Calls `look` with the present state of this node, and returns its result. No commands are applied
+    /// meanwhile. The state may be old: call [`RaftNode::confirm_read`] before, if that matters.
     ///
-    /// This blocks the calling thread while commands are applied. If `apply` or `look` can be slow, use [`read`](Self::read), or call
-    /// this in `spawn_blocking`.
+    /// This blocks the calling thread while commands are applied. If `apply` or `look` can be slow, use
+    /// [`read`](Self::read), or call this in `spawn_blocking`.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         self.own.peek(look)
     }
@@ -72,7 +73,8 @@ impl<A: Protocol> Node<A> {
         self.own.raft_node()
     }
 
-    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and snapshots.
+    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
+    /// snapshots.
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
         self.own.raft()
     }
@@ -82,11 +84,12 @@ impl<A: Protocol> Node<A> {
         self.raft_node().address()
     }
 
-    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied it.
+    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied
+    /// it.
     ///
-    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The time limit
-    /// is `write_timeout_ms`. Until then, the node tries again if the command was certainly not proposed, but never if
-    /// it may have been.
+    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The
+    /// time limit is `write_timeout_ms`. Until then, the node tries again if the command was certainly not
+    /// proposed, but never if it may have been.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
@@ -97,7 +100,8 @@ impl<A: Protocol> Node<A> {
         self.own.write(command).await
     }
 
-    /// Opens a client session, in which a write takes effect once even if it is repeated; see [`RaftNode::open_session`].
+    /// Opens a client session, in which a write takes effect once even if it is repeated; see
+    /// [`RaftNode::open_session`].
     ///
     /// # Errors
     /// Like [`RaftNode::open_session`].
@@ -125,7 +129,8 @@ impl<A: Protocol> Node<A> {
         self.own.remove_member(id).await
     }
 
-    /// Removes the node `id`, even if the remaining voters do not answer; see [`RaftNode::force_remove_member`].
+    /// Removes the node `id`, even if the remaining voters do not answer; see
+    /// [`RaftNode::force_remove_member`].
     ///
     /// # Errors
     /// Like [`RaftNode::force_remove_member`].
@@ -149,8 +154,8 @@ impl<A: Protocol> Node<A> {
         self.own.status()
     }
 
-    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time, for example
-    /// if other nodes are never started: use a timeout of your own.
+    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time,
+    /// for example if other nodes are never started: use a timeout of your own.
     ///
     /// # Errors
     /// If this can no longer happen: the node has stopped, was removed, or was permanently refused.
@@ -161,20 +166,20 @@ impl<A: Protocol> Node<A> {
         self.own.ready().await
     }
 
-    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that the
-    /// application panicked. After [`Fatal::Replaced`], shut it down and start it again.
+    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that
+    /// the application panicked. After [`Fatal::Replaced`], shut it down and start it again.
     pub async fn stopped(&self) -> Fatal {
         self.own.stopped().await
     }
 
-    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose should wait for this too; see
-    /// [`RaftNode::closing`].
+    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose should wait
+    /// for this too; see [`RaftNode::closing`].
     pub async fn closing(&self) {
         self.own.closing().await;
     }
 
-    /// Stops the node: it hands over every group that it leads, then accepts no new connections, and finishes the present
-    /// requests. When this returns, the directory may be opened again.
+    /// Stops the node: it hands over every group that it leads, then accepts no new connections, and finishes
+    /// the present requests. When this returns, the directory may be opened again.
     ///
     /// # Errors
     /// If the node had already stopped for another reason.

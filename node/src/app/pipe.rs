@@ -1,5 +1,5 @@
-//! Connects the blocking streams of `App::snapshot` and `App::restore` with asynchronous tasks. Only a few chunks are
-//! in memory at a time.
+//! Connects the blocking streams of `App::snapshot` and `App::restore` with asynchronous tasks. Only a few
+//! chunks are in memory at a time.
 
 use std::io::{self, Read, Write};
 
@@ -45,7 +45,8 @@ impl Write for ChunkWriter {
     }
 }
 
-/// Returns a reader for a blocking thread, and the sender of its chunks. If an error is sent, the reader returns it.
+/// Returns a reader for a blocking thread, and the sender of its chunks. If an error is sent, the reader
+/// returns it.
 pub(crate) fn reader() -> (mpsc::Sender<io::Result<Bytes>>, ChunkReader) {
     let (chunks, input) = mpsc::channel(WAITING_CHUNKS);
     (chunks, ChunkReader { held: Bytes::new(), chunks: input })

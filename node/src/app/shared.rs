@@ -1,7 +1,7 @@
 //! `SharedApp`: the application's state, as its state machine shares it with those who read it.
 //!
-//! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other threads, unless it says
-//! that it is quick, and whoever has to wait for it holds no thread meanwhile.
+//! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other
+//! threads, unless it says that it is quick, and whoever has to wait for it holds no thread meanwhile.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock, Weak};
@@ -58,13 +58,14 @@ impl<A: App> SharedApp<A> {
 
     /// Locks the state for reading, and blocks this thread while commands are applied.
     ///
-    /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the replica, and a stopped
-    /// replica serves no linearizable reads.
+    /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the
+    /// replica, and a stopped replica serves no linearizable reads.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
         self.0.state.read()
     }
 
-    /// Like [`read`](Self::read), for the node's own calls that cannot be asynchronous. Gives up after about 20 ms.
+    /// Like [`read`](Self::read), for the node's own calls that cannot be asynchronous. Gives up after about
+    /// 20 ms.
     pub(crate) fn read_soon(&self) -> Option<RwLockReadGuard<'_, A>> {
         if A::APPLY_IS_QUICK {
             return Some(self.read());
@@ -96,7 +97,8 @@ impl<A: App> SharedApp<A> {
         if let Ok(turn) = turns.clone().try_read_owned() {
             return LOOKS.run(is_quick, move || work(Some(turn))).await;
         }
-        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could be applied.
+        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could
+        // be applied.
         let Some(runtime) = self.0.runtime.get() else {
             return LOOKS.run(is_quick, move || work(None)).await;
         };
@@ -133,7 +135,8 @@ impl<A: App> SharedApp<A> {
         CHANGES.run(A::APPLY_IS_QUICK, work).await
     }
 
-    /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the lock.
+    /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the
+    /// lock.
     pub(crate) async fn replace(&self, new: A) {
         let old = self.change(|state| std::mem::replace(state, new)).await;
         CHANGES.run(false, move || drop(old)).await;

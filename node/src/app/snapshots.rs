@@ -92,8 +92,8 @@ fn feed<'a>(
                 return Ok(());
             }
         };
-        // Let `restore` fail too, so that it does not take the first part of the content for all of it. Sending fails
-        // if it has already returned.
+        // Let `restore` fail too, so that it does not take the first part of the content for all of it.
+        // Sending fails if it has already returned.
         let _ = chunks.send(Err(io::Error::other("the snapshot cannot be read to its end"))).await;
         Err(error)
     })

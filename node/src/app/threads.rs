@@ -1,7 +1,7 @@
 //! The threads on which the application's code may block.
 //!
-//! They are not the blocking threads of the program's runtime. A program may fill those with callers that wait for their writes,
-//! and then nothing could be applied.
+//! They are not the blocking threads of the program's runtime. A program may fill those with callers that
+//! wait for their writes, and then nothing could be applied.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{LazyLock, mpsc};
@@ -17,7 +17,8 @@ pub(super) struct Pool(LazyLock<Runtime>);
 
 /// For what changes a state.
 pub(super) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply")));
-/// For what looks at a state. If queries keep all of these threads busy, a group stops applying only while it waits for one itself.
+/// For what looks at a state. If queries keep all of these threads busy, a group stops applying only while it
+/// waits for one itself.
 pub(super) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-query")));
 
 /// Only the blocking threads of this runtime are used.
@@ -29,8 +30,8 @@ fn runtime_of(name: &str) -> Runtime {
 }
 
 impl Pool {
-    /// Does `work` on this thread if it is quick or if there is no runtime, and otherwise on one of the pool. If `work` panics, so
-    /// does this.
+    /// Does `work` on this thread if it is quick or if there is no runtime, and otherwise on one of the pool.
+    /// If `work` panics, so does this.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         is_quick: bool,
@@ -49,7 +50,8 @@ impl Pool {
 
     /// `work` is in a box, because tokio's code would otherwise be compiled again for every application.
     fn start(&self, runtime: Handle, work: Box<dyn FnOnce() + Send>) {
-        // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking task is under way.
+        // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking
+        // task is under way.
         let holds_clock = (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| {
             let (working, ended) = mpsc::channel::<()>();
             runtime.spawn_blocking(move || ended.recv());

@@ -1,7 +1,7 @@
 //! How a node becomes a member: it forms a cluster, joins one, or joins again with a new store.
 //!
-//! `task` does it, and says what it is `waiting` for. `rejoining` keeps the note of a node that joins again. `versions` gives a new
-//! cluster the newest version that all its nodes know.
+//! `task` does it, and says what it is `waiting` for. `rejoining` keeps the note of a node that joins again.
+//! `versions` gives a new cluster the newest version that all its nodes know.
 
 pub(crate) mod rejoining;
 pub(crate) mod task;

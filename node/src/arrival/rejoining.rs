@@ -1,7 +1,8 @@
 //! How a node that its cluster has removed joins again with a new store. `replacement` orders this.
 //!
-//! The node first writes a [`RejoinNote`] into its directory. If it still has its old store, it then stops, and the next start moves that
-//! store aside. As long as the note is there, the node joins the members in it, and forms no cluster whatever list it was given.
+//! The node first writes a [`RejoinNote`] into its directory. If it still has its old store, it then stops,
+//! and the next start moves that store aside. As long as the note is there, the node joins the members in it,
+//! and forms no cluster whatever list it was given.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! The task that makes a node a member: it forms a cluster with the listed nodes, or joins one that exists. Afterwards
-//! it keeps the answers to forming peers up to date with the membership.
+//! The task that makes a node a member: it forms a cluster with the listed nodes, or joins one that exists.
+//! Afterwards it keeps the answers to forming peers up to date with the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,11 +25,13 @@ use crate::order::forward::Forwarder;
 use crate::order::message::VoterCheck;
 use crate::order::whois::Found;
 
-/// How long a node whose new address was refused waits before it asks again: an earlier process of it may still be ending.
+/// How long a node whose new address was refused waits before it asks again: an earlier process of it may
+/// still be ending.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that has moved waits before it tells its new address again.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(200);
-/// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed it.
+/// How often a node that waits to form a cluster asks whether that cluster exists already, and has removed
+/// it.
 const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How a node with an empty directory becomes a member.
@@ -65,7 +67,8 @@ impl ArrivalContext {
         if self.raft.is_initialized() { Standing::Member } else { Standing::Arriving }
     }
 
-    /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the node ends.
+    /// Forms or joins a cluster, if the directory belongs to none. Then keeps the peers informed until the
+    /// node ends.
     pub(crate) async fn arrive(self, arrival: Arrival, standing: watch::Sender<Standing>) {
         let work = async {
             tokio::join!(self.become_member(arrival, &standing), self.versions.raise_new_cluster(&*self.raft))
@@ -130,8 +133,9 @@ impl ArrivalContext {
         }
     }
 
-    /// Waits until a listed node shows that the cluster of this list exists, and has no member with this node's id. Then this node has
-    /// lost its directory and was removed, and forming could never end. Returns the note by which it joins, which is durable.
+    /// Waits until a listed node shows that the cluster of this list exists, and has no member with this
+    /// node's id. Then this node has lost its directory and was removed, and forming could never end. Returns
+    /// the note by which it joins, which is durable.
     async fn until_removed(&self) -> RejoinNote {
         if !self.rejoining.is_possible() {
             return std::future::pending().await;
@@ -168,8 +172,8 @@ impl ArrivalContext {
         }
     }
 
-    /// Removes the note by which the node has joined again, once its admission is applied, and so durable. Without the note, a
-    /// membership from before the admission would look like one after a removal.
+    /// Removes the note by which the node has joined again, once its admission is applied, and so durable.
+    /// Without the note, a membership from before the admission would look like one after a removal.
     async fn forget_note(&self) {
         let me = self.raft.replica();
         let is_admitted = |m: &Metrics| {

@@ -1,5 +1,5 @@
-//! The bytes of a backup: a line that names the format, a line of JSON ([`Head`]), the content of a snapshot, and a line with
-//! the SHA-256 of all that. The head states the length, so that a part is known as a part.
+//! The bytes of a backup: a line that names the format, a line of JSON ([`Head`]), the content of a snapshot,
+//! and a line with the SHA-256 of all that. The head states the length, so that a part is known as a part.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
@@ -73,7 +73,8 @@ pub(crate) fn last_line(hasher: Sha256) -> String {
     format!("{CHECKSUM}{hex}\n")
 }
 
-/// The head of a backup, or why it is no whole backup. `content` gets the snapshot in pieces, before the checksum is known.
+/// The head of a backup, or why it is no whole backup. `content` gets the snapshot in pieces, before the
+/// checksum is known.
 ///
 /// # Errors
 /// If it cannot be read, or `content` fails.

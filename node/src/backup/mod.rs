@@ -1,7 +1,7 @@
 //! Backups: the state of an application as one file with a checksum, and a new cluster from such a file.
 //!
-//! `take` gets a backup from a running node, and `format` has its bytes. `restore` makes a store from it, which `target` puts
-//! into the node's directory.
+//! `take` gets a backup from a running node, and `format` has its bytes. `restore` makes a store from it,
+//! which `target` puts into the node's directory.
 
 pub(crate) mod format;
 #[cfg(feature = "sled")]
@@ -94,7 +94,8 @@ pub struct Backup {
     pub last_log_id: LogId<u64>,
     /// The length of the application's snapshot in it.
     pub bytes: u64,
-    /// Whether its cluster required the token. Then the restored node starts only with one, which may be a new one.
+    /// Whether its cluster required the token. Then the restored node starts only with one, which may be a
+    /// new one.
     pub requires_token: bool,
     version: ClusterVersion,
 }

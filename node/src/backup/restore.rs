@@ -18,16 +18,17 @@ use crate::parts::GROUP;
 const PIECES_AHEAD: usize = 4;
 
 impl Backup {
-    /// Makes the directory of a node that is the only member of a new cluster, with the state of the backup. Start the node on
-    /// it, and let others [`join`](crate::NodeBuilder::join). Restore on one machine only: each call makes a cluster with an id
-    /// of its own, whose nodes and those of any other refuse each other.
+    /// Makes the directory of a node that is the only member of a new cluster, with the state of the backup.
+    /// Start the node on it, and let others [`join`](crate::NodeBuilder::join). Restore on one machine only:
+    /// each call makes a cluster with an id of its own, whose nodes and those of any other refuse each other.
     ///
-    /// `dir` is any directory in which a node would begin empty, or is not there. `address` is where others will find the node,
-    /// `host:port`. `name` is what the node gives to [`name`](crate::NodeBuilder::name); without one, that of the old cluster.
+    /// `dir` is any directory in which a node would begin empty, or is not there. `address` is where others
+    /// will find the node, `host:port`. `name` is what the node gives to [`name`](crate::NodeBuilder::name);
+    /// without one, that of the old cluster.
     ///
     /// # Errors
-    /// If the directory holds something or cannot be written, or the file has changed since it was opened. What the call has
-    /// made is removed then.
+    /// If the directory holds something or cannot be written, or the file has changed since it was opened.
+    /// What the call has made is removed then.
     ///
     /// # Cancellation
     /// As after a crash: no node starts on a directory that is half restored. Repeat the call.
@@ -57,7 +58,8 @@ impl Backup {
         .await
     }
 
-    /// Creates a store in `dir` with the snapshot, and with what makes a cluster of its node. Closes it again.
+    /// Creates a store in `dir` with the snapshot, and with what makes a cluster of its node. Closes it
+    /// again.
     async fn build(&self, dir: &Path, options: SledOptions<u64>, node: BasicNode) -> Result<(), BackupError> {
         let dir = dir.to_owned();
         let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
@@ -77,7 +79,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Writes the snapshot. The file is checked again on the way: a newer backup may have replaced it since it was opened.
+    /// Writes the snapshot. The file is checked again on the way: a newer backup may have replaced it since
+    /// it was opened.
     async fn copy_to(&self, mut writer: SnapshotWriter<AnyTypes>) -> Result<(), BackupError> {
         let (pieces, mut content) = tokio::sync::mpsc::channel(PIECES_AHEAD);
         let file = self.file.clone();

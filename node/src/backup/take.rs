@@ -56,7 +56,8 @@ impl Replica {
         let raft = &*self.raft;
         let before = end_of(raft.current_snapshot().await?.as_ref());
         let ordered = raft.trigger_snapshot().await?;
-        // The order is refused while an earlier snapshot is built. The metrics may lag, but are a lower bound then.
+        // The order is refused while an earlier snapshot is built. The metrics may lag, but are a lower bound
+        // then.
         let shown = raft.metrics().applied.next_index();
         Ok(shown.max(before + u64::from(ordered)))
     }

@@ -1,9 +1,9 @@
 //! The directory into which a backup is restored.
 //!
-//! It may be a mount point, or lie in a parent that cannot be written, so it is never replaced. The store is built in its
-//! subdirectory `unfinished-restore`. Then the files are moved up, and the marker last. Until then the directory has files and
-//! no marker, and so no node starts on it. The names are noted before they move, so that the next restore removes only what an
-//! interrupted one has left.
+//! It may be a mount point, or lie in a parent that cannot be written, so it is never replaced. The store is
+//! built in its subdirectory `unfinished-restore`. Then the files are moved up, and the marker last. Until
+//! then the directory has files and no marker, and so no node starts on it. The names are noted before they
+//! move, so that the next restore removes only what an interrupted one has left.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -111,7 +111,8 @@ fn remove_created(created: &[PathBuf]) {
     }
 }
 
-/// Locks `dir` against other restores, makes sure that a node would begin empty in it, and from then on keeps nodes out.
+/// Locks `dir` against other restores, makes sure that a node would begin empty in it, and from then on keeps
+/// nodes out.
 fn claim(dir: &Path) -> Result<File, BackupError> {
     let lock = File::open(dir).map_err(failed(dir))?;
     // A file system that cannot lock a directory is no reason to fail.
@@ -134,8 +135,8 @@ fn claim(dir: &Path) -> Result<File, BackupError> {
     Ok(lock)
 }
 
-/// Removes the store that is being built, and the files that were moved out of it. With the marker, these are a whole store,
-/// and stay.
+/// Removes the store that is being built, and the files that were moved out of it. With the marker, these are
+/// a whole store, and stay.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let unfinished = dir.join(UNFINISHED);
     match fs::read_to_string(unfinished.join(MOVED)) {

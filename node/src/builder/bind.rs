@@ -75,8 +75,8 @@ impl Settings {
     }
 }
 
-/// Returns the listener and its address. A host name is kept, because other nodes and the condition for admission use
-/// it. Port 0 is replaced by the real port.
+/// Returns the listener and its address. A host name is kept, because other nodes and the condition for
+/// admission use it. Port 0 is replaced by the real port.
 async fn listen(
     listener: Option<TcpListener>,
     listen: Option<String>,

@@ -11,7 +11,8 @@ use crate::error::StartError;
 /// Whether the caller runs on tokio.
 ///
 /// # Panics
-/// With tokio's own message, if the runtime has no timers. Without I/O, the first socket panics in the same way.
+/// With tokio's own message, if the runtime has no timers. Without I/O, the first socket panics in the same
+/// way.
 ///
 /// # Errors
 /// If it does not.
@@ -30,8 +31,8 @@ pub(crate) fn runtime() -> Result<(), StartError> {
     }
 }
 
-/// Whether every program reads `id` exactly from the JSON of the admin routes. Many keep numbers as floating point, which is
-/// exact up to 2^53 (RFC 8259, section 6).
+/// Whether every program reads `id` exactly from the JSON of the admin routes. Many keep numbers as floating
+/// point, which is exact up to 2^53 (RFC 8259, section 6).
 pub(crate) fn is_exact_in_json(id: u64) -> bool {
     id <= 1 << f64::MANTISSA_DIGITS
 }
@@ -39,7 +40,8 @@ pub(crate) fn is_exact_in_json(id: u64) -> bool {
 /// Validates the list given to `cluster()`.
 ///
 /// # Errors
-/// If an id or an address occurs twice, node `me` is missing, or an address is none that the others can connect to.
+/// If an id or an address occurs twice, node `me` is missing, or an address is none that the others can
+/// connect to.
 pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64, BasicNode>, StartError> {
     let mut list = BTreeMap::new();
     let mut owners = BTreeMap::new();
@@ -68,8 +70,8 @@ pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64
     Ok(list)
 }
 
-/// Describes the settings of `cluster()` or `join()` that are ignored, because the directory already belongs to a
-/// cluster with these members.
+/// Describes the settings of `cluster()` or `join()` that are ignored, because the directory already belongs
+/// to a cluster with these members.
 pub(crate) fn unused(
     list: &BTreeMap<u64, BasicNode>,
     join: &[BasicNode],

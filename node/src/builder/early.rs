@@ -1,4 +1,5 @@
-//! Answers on the node's port while its start waits for the snapshot of another member: the node is live and not ready, and says why.
+//! Answers on the node's port while its start waits for the snapshot of another member: the node is live and
+//! not ready, and says why.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
 //! `NodeBuilder`: describes a node, and starts it.
 //!
-//! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the steps of
-//! the start that need the application's types, and `starting` the others. `check` validates the `settings`.
+//! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the
+//! steps of the start that need the application's types, and `starting` the others. `check` validates the
+//! `settings`.
 
 mod bind;
 pub(crate) mod check;
@@ -29,8 +30,9 @@ use self::settings::Settings;
 use crate::http::access::probes::ProbePaths;
 use crate::parts::{NodeNetwork, NodeTypeConfig};
 
-/// Describes a node and starts it. Made by [`Node::builder`](crate::Node::builder), [`Node::builder_on`](crate::Node::builder_on) or [`RaftNode::builder`](crate::RaftNode::builder); `M` is what
-/// the state machine comes from.
+/// Describes a node and starts it. Made by [`Node::builder`](crate::Node::builder),
+/// [`Node::builder_on`](crate::Node::builder_on) or [`RaftNode::builder`](crate::RaftNode::builder); `M` is
+/// what the state machine comes from.
 pub struct NodeBuilder<C: NodeTypeConfig, M> {
     settings: Settings,
     network: Option<Arc<dyn NodeNetwork<C>>>,
@@ -42,16 +44,16 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         Self { settings: Settings::new(), network: None, machine }
     }
 
-    /// The nodes that form the cluster, `(id, "host:port")`, this one among them: the same list on every node. It is
-    /// used once; a directory that belongs to a cluster knows its members.
+    /// The nodes that form the cluster, `(id, "host:port")`, this one among them: the same list on every
+    /// node. It is used once; a directory that belongs to a cluster knows its members.
     pub fn cluster<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = (u64, S)>) -> Self {
         self.settings.cluster =
             nodes.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
         self
     }
 
-    /// Joins a cluster that exists, instead of forming one: `members` are addresses, `"host:port"`, of which one that
-    /// answers is enough. The node becomes a voter by itself once it has caught up. Used once, as
+    /// Joins a cluster that exists, instead of forming one: `members` are addresses, `"host:port"`, of which
+    /// one that answers is enough. The node becomes a voter by itself once it has caught up. Used once, as
     /// [`cluster`](Self::cluster) is. [`listen`](Self::listen) must say where the others find this node, or
     /// [`advertise`](Self::advertise), where that differs.
     pub fn join<S: Into<String>>(mut self, members: impl IntoIterator<Item = S>) -> Self {
@@ -71,37 +73,38 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Also listens at `address`, `host:port`, for clients, operators and monitors, but not for other nodes. A firewall can then keep
-    /// all but the nodes from the [first address](Self::listen), which still serves everything. Here, a node names no leader's address,
-    /// and passes writes on instead.
+    /// Also listens at `address`, `host:port`, for clients, operators and monitors, but not for other nodes.
+    /// A firewall can then keep all but the nodes from the [first address](Self::listen), which still serves
+    /// everything. Here, a node names no leader's address, and passes writes on instead.
     pub fn listen_clients(mut self, address: impl Into<String>) -> Self {
         self.settings.listen_also.push((address.into(), Role::Operator));
         self
     }
 
-    /// Also listens at `address`, `host:port`, only for what a [monitor](Role::Monitor) may do: metrics, status and probes. The
-    /// node requires the same credentials there.
+    /// Also listens at `address`, `host:port`, only for what a [monitor](Role::Monitor) may do: metrics,
+    /// status and probes. The node requires the same credentials there.
     pub fn listen_metrics(mut self, address: impl Into<String>) -> Self {
         self.settings.listen_also.push((address.into(), Role::Monitor));
         self
     }
 
-    /// Lets web pages of `origin`, such as `https://desk.example`, send changes to the library's routes and to those of `routes_for`.
-    /// By default, only the node's own pages and programs that are no browsers may.
+    /// Lets web pages of `origin`, such as `https://desk.example`, send changes to the library's routes and
+    /// to those of `routes_for`. By default, only the node's own pages and programs that are no browsers may.
     pub fn trust_origin(mut self, origin: impl Into<String>) -> Self {
         self.settings.trusted_origins.push(origin.into());
         self
     }
 
-    /// Uses a listener that is bound already, for example by a test on port 0 or by a supervisor. The address for other
-    /// nodes is set as usual. For a node that joins, it defaults to the listener's address.
+    /// Uses a listener that is bound already, for example by a test on port 0 or by a supervisor. The address
+    /// for other nodes is set as usual. For a node that joins, it defaults to the listener's address.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.settings.listener = Some(listener);
         self
     }
 
-    /// With [`join`](Self::join): where the others find this node, `host:port`, if that is not where it listens, as with
-    /// `0.0.0.0` or behind a forwarded port. In a list given to [`cluster`](Self::cluster) every node has its address.
+    /// With [`join`](Self::join): where the others find this node, `host:port`, if that is not where it
+    /// listens, as with `0.0.0.0` or behind a forwarded port. In a list given to [`cluster`](Self::cluster)
+    /// every node has its address.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertise = Some(address.into());
         self
@@ -114,8 +117,10 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     }
 
     /// Uses this network for messages to peers, instead of HTTP/2. Its server must pass incoming messages to
-    /// [`RaftNode::raft`](crate::RaftNode::raft), [`RaftNode::formation_server`](crate::RaftNode::formation_server) and [`RaftNode::join_server`](crate::RaftNode::join_server). Orders for the leader and the
-    /// admin routes still use HTTP, at the node's address.
+    /// [`RaftNode::raft`](crate::RaftNode::raft),
+    /// [`RaftNode::formation_server`](crate::RaftNode::formation_server) and
+    /// [`RaftNode::join_server`](crate::RaftNode::join_server). Orders for the leader and the admin routes
+    /// still use HTTP, at the node's address.
     pub fn network(mut self, network: impl NodeNetwork<C>) -> Self {
         self.network = Some(Arc::new(network));
         self
@@ -127,46 +132,50 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Encrypts the connections to the other nodes and those of clients, which must all show a certificate. Without this,
-    /// whoever reaches the port can read and change everything. [`TlsMode`](crate::TlsMode) says how a running cluster
-    /// changes to it.
+    /// Encrypts the connections to the other nodes and those of clients, which must all show a certificate.
+    /// Without this, whoever reaches the port can read and change everything. [`TlsMode`](crate::TlsMode)
+    /// says how a running cluster changes to it.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.settings.tls = Some(tls);
         self
     }
 
-    /// Sets the resolver for the addresses of other nodes. By default, this is the name service of the system.
+    /// Sets the resolver for the addresses of other nodes. By default, this is the name service of the
+    /// system.
     pub fn resolver(mut self, resolver: impl Resolver) -> Self {
         self.settings.resolver = Some(Arc::new(resolver));
         self
     }
 
-    /// Changes how many snapshots this node sends to others and receives from them at the same time, and how fast it sends
-    /// them.
+    /// Changes how many snapshots this node sends to others and receives from them at the same time, and how
+    /// fast it sends them.
     pub fn snapshot_transfers(mut self, change: impl FnOnce(&mut SnapshotLimits)) -> Self {
         change(&mut self.settings.snapshots);
         self
     }
 
-    /// Answers only clients and operators that send this token, for networks without certificates. All nodes need the same:
-    /// they send it to each other too, and demand it while the cluster [requires it](crate::RaftNode::set_token_required). A cluster that
-    /// forms with a token does. The node reads the token's file again every ten seconds.
+    /// Answers only clients and operators that send this token, for networks without certificates. All nodes
+    /// need the same: they send it to each other too, and demand it while the cluster [requires
+    /// it](crate::RaftNode::set_token_required). A cluster that forms with a token does. The node reads the
+    /// token's file again every ten seconds.
     pub fn token(mut self, token: Token) -> Self {
         self.settings.token = Some(token);
         self
     }
 
-    /// Spreads the leaders of the node's [other groups](crate::Node::groups) over the nodes: when a node has led a group for five
-    /// minutes, and [another one should](crate::multi::preferred_leader), it hands over. Set it on all nodes. Without it, the
-    /// other nodes go on leading the groups of a node that was restarted.
+    /// Spreads the leaders of the node's [other groups](crate::Node::groups) over the nodes: when a node has
+    /// led a group for five minutes, and [another one should](crate::multi::preferred_leader), it hands over.
+    /// Set it on all nodes. Without it, the other nodes go on leading the groups of a node that was
+    /// restarted.
     pub fn spread_leaders(mut self) -> Self {
         self.settings.spread_leaders = true;
         self
     }
 
-    /// Names the paths at which the application's routes say what `health`, `ready` and `status` of the admin routes say. The node
-    /// answers the first two itself if a request has no credentials. It answers all three while a start waits for the snapshot of
-    /// another member, because the application's routes do not exist yet.
+    /// Names the paths at which the application's routes say what `health`, `ready` and `status` of the admin
+    /// routes say. The node answers the first two itself if a request has no credentials. It answers all
+    /// three while a start waits for the snapshot of another member, because the application's routes do not
+    /// exist yet.
     pub fn probe_paths(
         mut self,
         health: impl Into<String>,

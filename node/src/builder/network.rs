@@ -37,8 +37,8 @@ pub(super) struct AnyNetwork {
 }
 
 impl<C: NodeTypeConfig> Network<C> {
-    /// Opens no connection yet. `own` is the network of the application, if it has one. A node in `list` is also looked for at the
-    /// address that it has there.
+    /// Opens no connection yet. `own` is the network of the application, if it has one. A node in `list` is
+    /// also looked for at the address that it has there.
     pub(super) fn new(
         settings: &Settings,
         own: Option<Arc<dyn NodeNetwork<C>>>,

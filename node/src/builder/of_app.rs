@@ -46,8 +46,8 @@ impl<A: App> Node<A> {
         NodeBuilder::in_directory(id, directory.into())
     }
 
-    /// Returns a builder for a node that uses the given stores instead of a directory. `identity` has the id of the
-    /// node and the name of its cluster. No other node may use any of these stores.
+    /// Returns a builder for a node that uses the given stores instead of a directory. `identity` has the id
+    /// of the node and the name of its cluster. No other node may use any of these stores.
     pub fn builder_on(
         identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
         log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
@@ -90,15 +90,16 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// The cluster's name. Nodes with different names refuse each other. Default "openraft". With your own store, the
-    /// name in its identity is used.
+    /// The cluster's name. Nodes with different names refuse each other. Default "openraft". With your own
+    /// store, the name in its identity is used.
     #[cfg(feature = "sled")]
     pub fn name(self, name: impl Into<String>) -> Self {
         let name = name.into();
         self.sled(|options| options.cluster_name = name)
     }
 
-    /// Changes the options of the directory, such as the size of its cache. Has no effect with your own store.
+    /// Changes the options of the directory, such as the size of its cache. Has no effect with your own
+    /// store.
     #[cfg(feature = "sled")]
     pub fn sled(mut self, change: impl FnOnce(&mut SledOptions<u64>)) -> Self {
         if let Storage::Directory { options, .. } = &mut self.machine.place {
@@ -107,9 +108,10 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the id and
-    /// address of the node that asks. If it returns an error, that node is told the reason, and asks again later. By
-    /// default, every node is admitted. Give all nodes the same condition. No command is applied while it runs.
+    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the
+    /// id and address of the node that asks. If it returns an error, that node is told the reason, and asks
+    /// again later. By default, every node is admitted. Give all nodes the same condition. No command is
+    /// applied while it runs.
     pub fn admit_if(
         self,
         condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -121,19 +123,19 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         })
     }
 
-    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
-    /// you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
-    /// waits long should end when the node is [closing](RaftNode::closing). They need the role [`Role::Client`];
-    /// `routes_for` adds routes that need another one.
+    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
+    /// alive, so you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are
+    /// reserved. A route that waits long should end when the node is [closing](RaftNode::closing). They need
+    /// the role [`Role::Client`]; `routes_for` adds routes that need another one.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
         self.settings.routes.application = Some(self.make(routes));
         self
     }
 
-    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web pages of
-    /// [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged. A method of a path may be in only
-    /// one call, and only one may have a fallback.
+    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web
+    /// pages of [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged.
+    /// A method of a path may be in only one call, and only one may have a fallback.
     ///
     /// ```no_run
     /// # use openraft_node::axum::{Router, routing::post};
@@ -155,8 +157,9 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         Box::new(move |node| routes(Node::of(RaftNode::of(node.clone()), state, states)))
     }
 
-    /// Lets every [`Client`](crate::Client) that reaches the node's port write commands and read from the application, unless the
-    /// node requires [certificates](Self::tls) or a [token](Self::token). Call it on all nodes.
+    /// Lets every [`Client`](crate::Client) that reaches the node's port write commands and read from the
+    /// application, unless the node requires [certificates](Self::tls) or a [token](Self::token). Call it on
+    /// all nodes.
     #[cfg(feature = "routes")]
     pub fn serve_clients(mut self) -> Self
     where
@@ -168,8 +171,9 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while the function
-    /// runs, and it must not block. While a slow command is applied, the status has the fields of the call before.
+    /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while
+    /// the function runs, and it must not block. While a slow command is applied, the status has the fields
+    /// of the call before.
     pub fn status_details(
         mut self,
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,
@@ -187,8 +191,8 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a leader when the
-    /// other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
+    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
+    /// leader when the other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
     ///
     /// # Errors
     /// See [`StartError`]. Nothing is left running.

@@ -18,8 +18,8 @@ use crate::parts::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Returns a builder for a node with the given log store and state machine. `identity` has the id of the node and
-    /// the name of its cluster. No other node may use any of the three.
+    /// Returns a builder for a node with the given log store and state machine. `identity` has the id of the
+    /// node and the name of its cluster. No other node may use any of the three.
     pub fn builder(
         identity: Arc<dyn IdentityStore<C>>,
         log: Arc<dyn RaftLogStorage<C>>,
@@ -38,15 +38,15 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         Self::new(OfParts { identity, log, state_machine, groups: None, disk: Arc::new(|| None), dir: None })
     }
 
-    /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes the state machine
-    /// of each.
+    /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes
+    /// the state machine of each.
     pub fn with_groups(mut self, store: Arc<dyn GroupStore<C>>, state_machines: StateMachines<C>) -> Self {
         self.machine.groups = Some(GroupParts { store, state_machines });
         self
     }
 
-    /// Admits a node to the cluster only if `condition` allows it. It gets the id and the address of the node that
-    /// asks. If it returns an error, that node is told the reason, and asks again later. Must not block.
+    /// Admits a node to the cluster only if `condition` allows it. It gets the id and the address of the node
+    /// that asks. If it returns an error, that node is told the reason, and asks again later. Must not block.
     pub fn admit_if(
         self,
         condition: impl Fn(u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -54,19 +54,19 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self.condition(condition)
     }
 
-    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it alive, so
-    /// you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are reserved. A route that
-    /// waits long should end when the node is [closing](RaftNode::closing). They need the role [`Role::Client`];
-    /// `routes_for` adds routes that need another one.
+    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
+    /// alive, so you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/`
+    /// are reserved. A route that waits long should end when the node is [closing](RaftNode::closing). They
+    /// need the role [`Role::Client`]; `routes_for` adds routes that need another one.
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
         self.settings.routes.application = Some(Box::new(|node| routes(RaftNode::of(node.clone()))));
         self
     }
 
-    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web pages of
-    /// [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged. A method of a path may be in only
-    /// one call, and only one may have a fallback.
+    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web
+    /// pages of [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged.
+    /// A method of a path may be in only one call, and only one may have a fallback.
     #[cfg(feature = "routes")]
     pub fn routes_for(
         mut self,
@@ -86,8 +86,9 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self
     }
 
-    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a leader when the
-    /// other nodes have started. Writes and reads wait for that, and so does [`RaftNode::ready`].
+    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
+    /// leader when the other nodes have started. Writes and reads wait for that, and so does
+    /// [`RaftNode::ready`].
     ///
     /// # Errors
     /// See [`StartError`]. Nothing is left running.

@@ -1,4 +1,5 @@
-//! Starts a node, in these steps: ports, store, network, core, groups, forming or joining the cluster, server.
+//! Starts a node, in these steps: ports, store, network, core, groups, forming or joining the cluster,
+//! server.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::parts::{NodeNetwork, NodeTypeConfig};
 use crate::raft_node::RaftNode;
 use crate::token::enforcement;
 
-/// Binds, opens the parts of `machine` when that has succeeded, and starts. `network` is that of the application, if it has one.
+/// Binds, opens the parts of `machine` when that has succeeded, and starts. `network` is that of the
+/// application, if it has one.
 pub(super) async fn start<C: NodeTypeConfig, M>(
     mut settings: Settings,
     network: Option<Arc<dyn NodeNetwork<C>>>,
@@ -109,7 +111,8 @@ async fn start_core<C: NodeTypeConfig>(
     Ok((listeners, raft))
 }
 
-/// Begins to serve once `early` has a cause, and never returns. In an ordinary start, connections wait in the listener.
+/// Begins to serve once `early` has a cause, and never returns. In an ordinary start, connections wait in the
+/// listener.
 async fn serve_early<C: NodeTypeConfig>(
     mut early: StartupAnswers,
     listeners: Listeners,

@@ -130,7 +130,8 @@ impl Starting {
         StartupAnswers { gate: self.gate.clone(), cause, status }
     }
 
-    /// What the replica `raft` of the group 0 knows of the cluster's version and of its token. `is_set_back` is what its log says.
+    /// What the replica `raft` of the group 0 knows of the cluster's version and of its token. `is_set_back`
+    /// is what its log says.
     ///
     /// # Errors
     /// If the cluster requires the token, and this node has none.
@@ -151,7 +152,8 @@ impl Starting {
         Ok((versions, token))
     }
 
-    /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result is dropped.
+    /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result
+    /// is dropped.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
         let (dialer, budget) = (running.network.dialer.clone(), OrderBudget::of(&self.settings.config));
         let forwarder = Forwarder::new(self.env.clone(), dialer, self.settings.token.clone(), budget);

@@ -56,7 +56,8 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
     let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
     let store = store.map_err(unusable)?;
-    // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the node remain.
+    // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the
+    // node remain.
     let weak = Arc::downgrade(&store);
     let disk = move || -> Option<DiskStatus> {
         let store = weak.upgrade()?;
@@ -79,7 +80,8 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
     })
 }
 
-/// Opens the store in `dir`. If the node has noted that its cluster has removed this store, moves it aside and creates a new one.
+/// Opens the store in `dir`. If the node has noted that its cluster has removed this store, moves it aside
+/// and creates a new one.
 #[cfg(feature = "sled")]
 fn open_store<C: NodeTypeConfig>(
     dir: &std::path::Path,

@@ -1,7 +1,8 @@
 //! Decides whether a leader hands over because the others cannot dial it, and to whom. Without I/O.
 //!
-//! A leader hands over if voters that are a quorum without it have failed to dial it for five seconds, and have just connected to
-//! the target. So a fault of one follower moves nothing, nor does one that concerns all nodes.
+//! A leader hands over if voters that are a quorum without it have failed to dial it for five seconds, and
+//! have just connected to the target. So a fault of one follower moves nothing, nor does one that concerns
+//! all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::members::sets::is_quorum;
 const FAILING_FOR: Duration = Duration::from_secs(5);
 /// A node hands a group over at most once in this time.
 const ONCE_IN: Duration = Duration::from_secs(60);
-/// The pause after the first transfer that has failed. It doubles up to [`ONCE_IN`], because writes wait during each attempt.
+/// The pause after the first transfer that has failed. It doubles up to [`ONCE_IN`], because writes wait
+/// during each attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a leader stays, although voters cannot dial it.
@@ -43,8 +45,8 @@ impl WhyStillLeads {
 pub(super) struct Complaints(BTreeMap<u64, BTreeSet<u64>>);
 
 impl Complaints {
-    /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago, plus the time
-    /// that a round of their node takes.
+    /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago, plus
+    /// the time that a round of their node takes.
     pub(super) fn about(
         me: u64,
         heard: &BTreeMap<u64, ReportedDials>,
@@ -95,8 +97,8 @@ struct Transfer {
 }
 
 impl Transfers {
-    /// Chooses one of `targets` for a group that this node leads in `term`, and notes that the transfer begins. Groups are spread
-    /// over the targets, and after a failure the next one is tried.
+    /// Chooses one of `targets` for a group that this node leads in `term`, and notes that the transfer
+    /// begins. Groups are spread over the targets, and after a failure the next one is tried.
     pub(super) fn begin(
         &mut self,
         now: Timestamp,
@@ -150,8 +152,8 @@ mod tests {
         Dial { connected, age: Duration::from_secs(age), failing_for: Duration::from_secs(failing_for) }
     }
 
-    /// A node, for how many seconds it has failed to dial node 1, and the nodes to which it has connected. It has failed to dial
-    /// all others.
+    /// A node, for how many seconds it has failed to dial node 1, and the nodes to which it has connected. It
+    /// has failed to dial all others.
     type Said = (u64, u64, &'static [u64]);
 
     fn heard(said: &[Said]) -> BTreeMap<u64, ReportedDials> {

@@ -1,4 +1,5 @@
-//! `DialResults`: the results of this node's last dials, and what the others have reported of theirs. Without I/O.
+//! `DialResults`: the results of this node's last dials, and what the others have reported of theirs. Without
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +15,8 @@ pub(super) struct Dial {
     pub(super) connected: bool,
     /// How long ago it has ended.
     pub(super) age: Duration,
-    /// The time from the first failure in a row to this one. Only failures count while the other node was known as a leader: one
-    /// that was down, and is elected after its start, begins at zero.
+    /// The time from the first failure in a row to this one. Only failures count while the other node was
+    /// known as a leader: one that was down, and is elected after its start, begins at zero.
     pub(super) failing_for: Duration,
 }
 
@@ -62,8 +63,8 @@ impl DialResults {
         self.own.insert(id, DialAttempt { ended: now, failure, failing_since });
     }
 
-    /// The nodes to dial next, of the `known` ones: the leaders, and all whose last dial has failed. If one of those leads, all,
-    /// since each may be needed in its place. Forgets the other nodes.
+    /// The nodes to dial next, of the `known` ones: the leaders, and all whose last dial has failed. If one
+    /// of those leads, all, since each may be needed in its place. Forgets the other nodes.
     pub(super) fn plan_dials(&mut self, known: &BTreeSet<u64>, leaders: &BTreeSet<u64>) -> BTreeSet<u64> {
         let has_failed = |id: &u64| self.own.get(id).is_some_and(|attempt| attempt.failure.is_some());
         let all = leaders.iter().any(has_failed);
@@ -90,14 +91,16 @@ impl DialResults {
         own.chain(reported.filter(|(_, dial)| !dial.connected).map(|(id, _)| *id)).collect()
     }
 
-    /// The leaders that this node has failed to dial more than once in a row, each with a sentence that says why.
+    /// The leaders that this node has failed to dial more than once in a row, each with a sentence that says
+    /// why.
     pub(crate) fn lost_leaders(&self) -> BTreeMap<u64, String> {
         let lost = self.own.iter().filter(|(_, attempt)| !attempt.failing_for().is_zero());
         let lost = lost.filter_map(|(id, attempt)| Some((*id, attempt.failure.as_ref()?)));
         lost.map(|(id, why)| (id, format!("node {id} leads, and cannot be dialled: {why}"))).collect()
     }
 
-    /// The sentence for `leader`, if it is lost and no earlier connection to it works either. Then nothing can be forwarded.
+    /// The sentence for `leader`, if it is lost and no earlier connection to it works either. Then nothing
+    /// can be forwarded.
     pub(crate) fn why_cut_off(&self, leader: u64) -> Option<String> {
         self.lost_leaders().remove(&leader).filter(|_| !self.heard.contains_key(&leader))
     }
@@ -136,7 +139,8 @@ mod tests {
     #[test]
     fn only_failures_in_a_row_count_and_only_those_of_a_leader() {
         let mut known = DialResults::default();
-        // The second, whether node 1 leads, whether the dial fails, and for how many seconds it has been failing.
+        // The second, whether node 1 leads, whether the dial fails, and for how many seconds it has been
+        // failing.
         for (now, leads, fails, failing_for) in [
             (0, true, true, 0),
             (3, true, true, 3),

@@ -1,13 +1,16 @@
 //! Finds the leaders that nobody can dial, and makes them hand over.
 //!
-//! Heartbeats and their answers travel on connections that the leader has opened. So it stays the leader if a firewall, a
-//! certificate or a name keeps all others from connecting to it, and no write reaches it. Raft itself notices nothing.
+//! Heartbeats and their answers travel on connections that the leader has opened. So it stays the leader if a
+//! firewall, a certificate or a name keeps all others from connecting to it, and no write reaches it. Raft
+//! itself notices nothing.
 //!
-//! Therefore each node regularly opens a new connection to the nodes that lead its groups. If that fails, it also dials the other
-//! voters. It tells the results to whoever asks. A leader asks on connections of its own, and alone decides. All this is done once
-//! for each pair of nodes, however many groups they share, and wakes no group.
+//! Therefore each node regularly opens a new connection to the nodes that lead its groups. If that fails, it
+//! also dials the other voters. It tells the results to whoever asks. A leader asks on connections of its
+//! own, and alone decides. All this is done once for each pair of nodes, however many groups they share, and
+//! wakes no group.
 //!
-//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell that.
+//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell
+//!   that.
 //! - `judge`: whether a leader hands over, and to whom.
 //! - `round`: the task that dials, asks and hands over.
 //!

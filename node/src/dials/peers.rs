@@ -1,5 +1,5 @@
-//! `Peers`: the leaders and voters of all groups of a node, by node. They are read again only after a change, so idle groups cost
-//! no work.
+//! `Peers`: the leaders and voters of all groups of a node, by node. They are read again only after a change,
+//! so idle groups cost no work.
 
 use std::collections::{BTreeMap, BTreeSet};
 

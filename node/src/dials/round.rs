@@ -24,8 +24,8 @@ use crate::order::forward::Forwarder;
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 const ROUND_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// How long an answer may take, unless the election timeout is longer. The dialer has its own limits for the connection, because a
-/// name may have several addresses.
+/// How long an answer may take, unless the election timeout is longer. The dialer has its own limits for the
+/// connection, because a name may have several addresses.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How many groups are handed over at the same time, and in one round. The next round has newer reports.
 const AT_ONCE: usize = 64;
@@ -70,8 +70,8 @@ impl Replica {
         });
     }
 
-    /// Dials the other voters before this node hands over at its shutdown. One that shuts down too still answers on its open
-    /// connections, and would get a leadership that nobody can reach.
+    /// Dials the other voters before this node hands over at its shutdown. One that shuts down too still
+    /// answers on its open connections, and would get a leadership that nobody can reach.
     pub(crate) async fn dial_successors(&self) {
         let host = &*self.host;
         let is_dialling = host.dials.lock().dials_others;
@@ -171,9 +171,11 @@ impl Rounds {
         };
     }
 
-    /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters complain.
+    /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters
+    /// complain.
     fn decide(&mut self) -> Vec<(u64, u64)> {
-        // The reports have aged during this round. A voter pauses between its rounds, and its present one may be slower than the last.
+        // The reports have aged during this round. A voter pauses between its rounds, and its present one may
+        // be slower than the last.
         let (now, just) = (
             self.env.now(),
             self.dials.lock().round.max(self.within) + ROUND_INTERVAL_AFTER_FAILURE + self.within,
@@ -239,7 +241,8 @@ async fn hand_over(node: Weak<Replica>, group: u64, to: u64) {
     }
 }
 
-/// The dials of the node `id` and the time of its last round, if that node has answered. The error follows its address in a sentence.
+/// The dials of the node `id` and the time of its last round, if that node has answered. The error follows
+/// its address in a sentence.
 fn dials_of(
     id: u64,
     cluster_id: ClusterId,

@@ -241,7 +241,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 }
 
 impl dyn AnyRaft {
-    /// Returns the first metrics that meet `condition`, or `None` if the replica ends before. It looks at every change.
+    /// Returns the first metrics that meet `condition`, or `None` if the replica ends before. It looks at
+    /// every change.
     pub(crate) async fn wait_for(
         &self,
         mut condition: impl FnMut(&Metrics) -> bool + Send,

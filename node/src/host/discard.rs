@@ -16,7 +16,8 @@ use crate::offline::discarding::ReplicaCopy;
 pub struct Discard {
     /// The group.
     pub group: u64,
-    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from that one on.
+    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the
+    /// entries from that one on.
     pub force: bool,
 }
 

@@ -1,6 +1,8 @@
-//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and its groups.
+//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and
+//! its groups.
 //!
-//! A `replica` is a node's part in one group. The calls of [`RaftNode`](crate::RaftNode) are its methods, each in the file of its subject.
+//! A `replica` is a node's part in one group. The calls of [`RaftNode`](crate::RaftNode) are its methods,
+//! each in the file of its subject.
 
 #[cfg(feature = "sled")]
 pub(crate) mod discard;
@@ -30,7 +32,8 @@ use crate::observe::report::DiskCounters;
 use crate::order::forward::Forwarder;
 use crate::token::requirement::{TokenNetwork, TokenRequirement};
 
-/// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the group 0 does.
+/// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
+/// group 0 does.
 pub(crate) struct Host {
     pub(crate) env: Env,
     pub(crate) config: Config,
@@ -59,7 +62,8 @@ pub(crate) struct Host {
     pub(crate) room_for_bodies: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions>,
-    /// Held from the look at the groups until the removal is done, so that two removals do not each count on the other's node.
+    /// Held from the look at the groups until the removal is done, so that two removals do not each count on
+    /// the other's node.
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// Whether the cluster requires the token.
     pub(crate) token: Arc<TokenRequirement>,
@@ -78,8 +82,8 @@ pub(crate) enum Phase {
     Draining,
 }
 
-/// The values that use the store. A shutdown drops them, so the directory may be opened again even if there are still handles to
-/// the node.
+/// The values that use the store. A shutdown drops them, so the directory may be opened again even if there
+/// are still handles to the node.
 pub(crate) struct OpenParts {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
     pub(crate) arriving: TaskHandle,
@@ -125,7 +129,8 @@ impl Host {
         }
     }
 
-    /// Runs `work` on a task of its own, so that it is finished even if the caller gives up. `None` if that task has ended early.
+    /// Runs `work` on a task of its own, so that it is finished even if the caller gives up. `None` if that
+    /// task has ended early.
     pub(crate) async fn detached<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -142,7 +147,8 @@ impl Host {
     /// Ends the node's tasks, and lets go of its store and its groups.
     pub(crate) fn close(&self) {
         self.enter(Phase::Draining);
-        // Drop it after the lock is released: a task that ends may drop the last handle of the node, which closes again.
+        // Drop it after the lock is released: a task that ends may drop the last handle of the node, which
+        // closes again.
         let open = self.open().take();
         drop(open);
     }

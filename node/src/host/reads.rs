@@ -11,7 +11,8 @@ use crate::http::deadline;
 use crate::order::submit::PAUSE;
 
 impl Replica {
-    /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied for it, if the read is not stale.
+    /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied
+    /// for it, if the read is not stale.
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
         match consistency {
             Consistency::Lease if !self.host.config.lease_reads => Err(ReadError::LeasesOff),

@@ -89,7 +89,8 @@ impl Replica {
         bodies::read(body, limit, &self.host.env, &self.host.room_for_bodies, &reserve).await
     }
 
-    /// The id of the cluster, or of the group. `None` if the replica belongs to none yet, or the node was shut down.
+    /// The id of the cluster, or of the group. `None` if the replica belongs to none yet, or the node was
+    /// shut down.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         match self.group() {
             Some(group) => self.host.groups()?.replica(group)?.group_id,

@@ -1,7 +1,8 @@
-//! How a node ends in order: it hands over its leaderships, finishes the requests of its clients, and stops its replicas.
+//! How a node ends in order: it hands over its leaderships, finishes the requests of its clients, and stops
+//! its replicas.
 //!
-//! The order matters. A leader whose port is closed still sends heartbeats, so nobody else is elected, and nobody can pass a write
-//! on to it.
+//! The order matters. A leader whose port is closed still sends heartbeats, so nobody else is elected, and
+//! nobody can pass a write on to it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ impl Replica {
         stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
     }
 
-    /// Also waits until the next leader has connected to this node, whose last requests need to hear what is committed.
+    /// Also waits until the next leader has connected to this node, whose last requests need to hear what is
+    /// committed.
     async fn hand_over(&self, raft: Arc<dyn AnyRaft>) {
         if let Err(error) = raft.transfer_leader(None).await {
             return tracing::debug!(replica = %raft.replica(), %error, "the leadership is not handed over");

@@ -1,5 +1,5 @@
-//! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the other side, and
-//! `docs/clients.md` describes them for other languages.
+//! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
+//! other side, and `docs/clients.md` describes them for other languages.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ use crate::app::shared::SharedApp;
 use crate::app::types::NodeTypes;
 use crate::host::replica::Replica;
 
-/// The part of these routes that knows the application's types. Both methods take a body, and return that of the answer.
+/// The part of these routes that knows the application's types. Both methods take a body, and return that of
+/// the answer.
 #[async_trait]
 pub(crate) trait ServedApp: Send + Sync {
     async fn write(
@@ -126,7 +127,8 @@ impl Encoding {
         }
     }
 
-    /// The answer of `node` with this body. It names the leader, so that the client may go there the next time.
+    /// The answer of `node` with this body. It names the leader, so that the client may go there the next
+    /// time.
     fn answer(self, node: &Replica, encoded: Vec<u8>) -> Response {
         let kind = match self {
             Self::Json => "application/json",

@@ -1,8 +1,8 @@
-//! The time by which a client needs its answer. Writes, orders and reads that are made for its request end before that, so that
-//! the client learns the reason, and not only that its time is over.
+//! The time by which a client needs its answer. Writes, orders and reads that are made for its request end
+//! before that, so that the client learns the reason, and not only that its time is over.
 //!
-//! The deadline belongs to the future of the request. So it holds in the application's routes too, but not in tasks that they
-//! start.
+//! The deadline belongs to the future of the request. So it holds in the application's routes too, but not in
+//! tasks that they start.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ pub(crate) fn in_time<F: Future>(deadline: Option<Deadline>, request: F) -> InTi
     DEADLINE.scope(deadline, request)
 }
 
-/// The time for a call whose own limit is `limit_ms`. It is less if the call is made for a client that waits less.
+/// The time for a call whose own limit is `limit_ms`. It is less if the call is made for a client that waits
+/// less.
 pub(crate) fn time_for(limit_ms: u64) -> Duration {
     let left =
         DEADLINE.try_with(|deadline| deadline.as_ref().map(|Deadline { env, at }| at.since(env.now())));

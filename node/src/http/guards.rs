@@ -19,7 +19,8 @@ async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Reques
     pass(&gate, gate.permit(&request, role), request, next).await
 }
 
-/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no role.
+/// Checks only the role. The application may serve pages of other origins on purpose. Its probes need no
+/// role.
 pub(super) async fn for_clients(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let is_probe = gate.probes.probe(request.method(), request.uri().path()).is_some();
     let caller = request.extensions().get::<Caller>().filter(|_| !is_probe);

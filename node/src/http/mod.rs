@@ -1,8 +1,8 @@
 //! What a node answers on its port, besides the messages of Raft.
 //!
-//! `service` takes every request: `access` decides who may do what, and `deadline` ends its calls before its client gives up.
-//! `routes` puts together `admin`, `clients` and the application's routes, each behind one of the `guards`. `bodies` reads the
-//! bodies of requests.
+//! `service` takes every request: `access` decides who may do what, and `deadline` ends its calls before its
+//! client gives up. `routes` puts together `admin`, `clients` and the application's routes, each behind one
+//! of the `guards`. `bodies` reads the bodies of requests.
 
 pub(crate) mod access;
 #[cfg(feature = "routes")]

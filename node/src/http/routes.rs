@@ -1,5 +1,5 @@
-//! The routes for clients: the application's own, and those for operators under the node's prefix, `/node/`. Each is behind the
-//! check of the role that it needs.
+//! The routes for clients: the application's own, and those for operators under the node's prefix, `/node/`.
+//! Each is behind the check of the role that it needs.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a caller may have less than
-    /// the role client.
+    /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a
+    /// caller may have less than the role client.
     pub(crate) fn router(self, node: &Arc<Replica>, has_monitors: bool) -> Router {
         let (made, gate) = (|make: Option<Make>| make.map(|make| make(node)), &node.host.gate);
         let mut application = made(self.application).unwrap_or_default();

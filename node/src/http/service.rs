@@ -1,5 +1,6 @@
-//! Serves the requests on a node's port that are not Raft messages. It handles the orders and questions of other nodes.
-//! Every other request goes to the routes for clients, or to `status_only` in a build without them.
+//! Serves the requests on a node's port that are not Raft messages. It handles the orders and questions of
+//! other nodes. Every other request goes to the routes for clients, or to `status_only` in a build without
+//! them.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -28,8 +29,8 @@ use crate::order::receive::take_order;
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH];
 
-/// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests to `rest`.
-/// It does not keep the node alive.
+/// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests
+/// to `rest`. It does not keep the node alive.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     node: Weak<Replica>,

@@ -15,8 +15,8 @@ use tower_service::Service;
 use super::answers::json;
 use crate::host::replica::Replica;
 
-/// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at an
-/// address.
+/// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at
+/// an address.
 #[derive(Clone)]
 pub(crate) struct StatusOnly(Weak<Replica>);
 

@@ -37,7 +37,8 @@ pub(crate) struct Holdings {
     pub(crate) of_an_earlier_release: bool,
 }
 
-/// A node's replica of a group. Of a replica that does not run, or is on a node of release 0.2.0, only `info` is known.
+/// A node's replica of a group. Of a replica that does not run, or is on a node of release 0.2.0, only `info`
+/// is known.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HeldReplica {
     pub(crate) info: GroupInfo,

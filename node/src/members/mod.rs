@@ -1,7 +1,7 @@
 //! Removes and replaces members of the cluster without harm to their groups.
 //!
-//! `census` puts the `holdings` of all members together into groups. With it, `removal` protects them, and `replacement` lets a
-//! `misfit` come back; `rejoin` is that node's part.
+//! `census` puts the `holdings` of all members together into groups. With it, `removal` protects them, and
+//! `replacement` lets a `misfit` come back; `rejoin` is that node's part.
 
 pub(crate) mod census;
 pub(crate) mod holdings;

@@ -38,12 +38,14 @@ pub enum ReplacedNode {
     Joins,
     /// It has stopped. At its next start, it moves its files aside and joins.
     Restarts,
-    /// It is no member now, and was not told: it does not answer, or cannot join by itself. Start it on a new store.
+    /// It is no member now, and was not told: it does not answer, or cannot join by itself. Start it on a new
+    /// store.
     Removed,
 }
 
 impl Replica {
-    /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it is.
+    /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it
+    /// is.
     pub(crate) async fn take_rejoin_order(
         self: &Arc<Self>,
         order: RejoinOrder,
@@ -96,8 +98,9 @@ impl Replica {
         Ok(ReplacedNode::Restarts)
     }
 
-    /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may know no leader, and the
-    /// leader may run an earlier release, so the sender of the order gets that confirmation.
+    /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
+    /// know no leader, and the leader may run an earlier release, so the sender of the order gets that
+    /// confirmation.
     async fn is_removed(&self, order: &RejoinOrder) -> Result<bool, String> {
         let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
         let question = postcard::to_stdvec(&Order::<()>::IsRemoved(self.raft.replica())).unwrap_or_default();

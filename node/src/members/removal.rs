@@ -14,16 +14,18 @@ use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::order::message::{Changed, Order, VoterCheck, removal};
 
-/// The removal of a node from its cluster, and which checks it skips. For [`RaftNode::remove`](crate::RaftNode::remove).
+/// The removal of a node from its cluster, and which checks it skips. For
+/// [`RaftNode::remove`](crate::RaftNode::remove).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Removal {
     /// The node.
     pub id: u64,
-    /// Begin without asking whether the other voters run; see [`RaftNode::force_change_members`](crate::RaftNode::force_change_members).
+    /// Begin without asking whether the other voters run; see
+    /// [`RaftNode::force_change_members`](crate::RaftNode::force_change_members).
     pub force: bool,
-    /// Remove it even if a group then has no majority of voters that answer and are in the cluster. Such a group takes no writes
-    /// once the node is switched off, and its data may be lost.
+    /// Remove it even if a group then has no majority of voters that answer and are in the cluster. Such a
+    /// group takes no writes once the node is switched off, and its data may be lost.
     pub despite_groups: bool,
 }
 
@@ -87,7 +89,8 @@ impl Replica {
         })
     }
 
-    /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the membership.
+    /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the
+    /// membership.
     async fn turn_to_remove(&self) -> MutexGuard<'_, ()> {
         if let Ok(turn) = self.host.removing.try_lock() {
             return turn;
@@ -103,8 +106,8 @@ impl Replica {
         self.host.env.now() + Duration::from_millis(self.host.config.write_timeout_ms)
     }
 
-    /// Changes the members if they are still those of `census`: another node may have removed one since. If they are not, waits
-    /// until this node knows that the other change is finished, or until `end`.
+    /// Changes the members if they are still those of `census`: another node may have removed one since. If
+    /// they are not, waits until this node knows that the other change is finished, or until `end`.
     pub(crate) async fn change_as_found(
         &self,
         census: &Census,

@@ -1,8 +1,10 @@
-//! Replaces the store of another node: the one way back for a node that was set back, has lost its vote, or has lost its disk.
+//! Replaces the store of another node: the one way back for a node that was set back, has lost its vote, or
+//! has lost its disk.
 //!
 //! 1. The cluster commits the removal of the node.
 //! 2. The node is told to join again (`rejoin`). It stops its replicas before it answers.
-//! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal deletes its data.
+//! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal
+//!    deletes its data.
 //!
 //! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
 
@@ -35,7 +37,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub struct Replacement {
     /// What the node does now.
     pub node: ReplacedNode,
-    /// The groups that have removed an old replica of the node. The program must let the node join them again.
+    /// The groups that have removed an old replica of the node. The program must let the node join them
+    /// again.
     pub groups: Vec<u64>,
 }
 
@@ -219,7 +222,8 @@ impl Replica {
         })
     }
 
-    /// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time of a write.
+    /// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time
+    /// of a write.
     async fn remove_replicas(
         &self,
         mut census: Census,

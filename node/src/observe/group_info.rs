@@ -13,7 +13,8 @@ use crate::observe::status::role_of;
 pub struct GroupInfo {
     /// The number of the group.
     pub group: u64,
-    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or has stopped by itself, and `destroyed` if the group has ended.
+    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or
+    /// has stopped by itself, and `destroyed` if the group has ended.
     pub role: String,
     /// The term of the replica's current vote.
     pub term: u64,

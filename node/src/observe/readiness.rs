@@ -16,7 +16,8 @@ use crate::host::replica::Replica;
 /// How many committed entries may wait to be applied on a node that calls itself ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
 
-/// The time limit of the readiness check, in which the node must reach the leader and apply the committed entries.
+/// The time limit of the readiness check, in which the node must reach the leader and apply the committed
+/// entries.
 const READY_WITHIN: Duration = Duration::from_secs(1);
 
 impl Replica {
@@ -100,7 +101,8 @@ impl Replica {
     }
 }
 
-/// Why a node with a leader has not caught up in time. `is_writing` says whether some of its entries are not durable yet.
+/// Why a node with a leader has not caught up in time. `is_writing` says whether some of its entries are not
+/// durable yet.
 fn why_behind(disk: Option<&DiskStatus>, is_writing: bool) -> String {
     let cause = match disk.and_then(DiskStatus::shortage) {
         Some(shortage) => format!("it waits {shortage}"),

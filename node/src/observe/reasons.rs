@@ -119,7 +119,8 @@ impl Replica {
         self.host.troubles.as_ref().map(|troubles| troubles.of_group(group)).unwrap_or_default()
     }
 
-    /// The members that the network cannot reach or that do not answer the leader, each with the reason if it is known.
+    /// The members that the network cannot reach or that do not answer the leader, each with the reason if it
+    /// is known.
     fn missing(&self, metrics: &Metrics) -> Vec<String> {
         let troubles = self.troubles();
         let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);

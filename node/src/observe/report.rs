@@ -29,8 +29,8 @@ pub struct NodeStatus {
     pub cluster_version: Option<u16>,
     /// Where peers and clients reach the node.
     pub address: String,
-    /// `starting`, `forming`, `joining`, `learner`, `follower`, `pre-candidate`, `candidate`, `leader`, `removed`,
-    /// `excluded` or `stopped`.
+    /// `starting`, `forming`, `joining`, `learner`, `follower`, `pre-candidate`, `candidate`, `leader`,
+    /// `removed`, `excluded` or `stopped`.
     pub role: String,
     /// The term of the vote in force.
     pub term: u64,
@@ -73,7 +73,8 @@ pub struct NodeStatus {
     /// How long they took together, from the proposal to the answer, in microseconds.
     #[serde(default)]
     pub write_time_us: u64,
-    /// Why the node last stopped leading, if it gave up its leadership itself. `docs/troubleshooting.md` explains the causes.
+    /// Why the node last stopped leading, if it gave up its leadership itself. `docs/troubleshooting.md`
+    /// explains the causes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stepped_down: Option<String>,
     /// What the node has written to its log files; `None` if its store does not tell.
@@ -190,8 +191,8 @@ pub struct MemberStatus {
     /// The newest version of a cluster that it has shown to know; only the leader knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_version: Option<u16>,
-    /// Its median time to answer, in microseconds, rounded up by at most a factor of two. Only nodes that send it
-    /// messages know this.
+    /// Its median time to answer, in microseconds, rounded up by at most a factor of two. Only nodes that
+    /// send it messages know this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer_us: Option<u64>,
 }

@@ -1,6 +1,7 @@
 //! Keeps the data of a replica that is discarded in a subdirectory of its node.
 //!
-//! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new store, as its group 0.
+//! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new
+//! store, as its group 0.
 
 use std::fmt::Display;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of the directory
-//! around it, so that the node's own user can start afterwards.
+//! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
+//! the directory around it, so that the node's own user can start afterwards.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -22,7 +22,8 @@ pub(crate) fn give_to_owner(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names in `dir` durable. A directory that this user may not list cannot be synced, and is left to the system.
+/// Makes the names in `dir` durable. A directory that this user may not list cannot be synced, and is left to
+/// the system.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     match File::open(dir) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),

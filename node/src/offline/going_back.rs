@@ -8,13 +8,15 @@ use openraft_storage_sled::{GoBackError, SledStore};
 use super::any_types::AnyTypes;
 use crate::arrival::versions::record::VersionRecord;
 
-/// Makes the directory of a node that does not run ready for the oldest release that knows the version of its cluster: 0.1.0 for
-/// version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`](openraft_storage_sled::Release::oldest_for) then says which it is.
-/// Nothing is lost. The node can return to this release at any time: it changes the directory again when it starts.
+/// Makes the directory of a node that does not run ready for the oldest release that knows the version of its
+/// cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6.
+/// [`Release::oldest_for`](openraft_storage_sled::Release::oldest_for) then says which it is. Nothing is
+/// lost. The node can return to this release at any time: it changes the directory again when it starts.
 ///
 /// # Errors
-/// If no earlier release knows the version of the cluster, the store is set back or contradicted, the directory is in use, or
-/// something cannot be read or written. Then this release can still use the directory.
+/// If no earlier release knows the version of the cluster, the store is set back or contradicted, the
+/// directory is in use, or something cannot be read or written. Then this release can still use the
+/// directory.
 ///
 /// # Cancellation
 /// As after a crash: repeat the call.

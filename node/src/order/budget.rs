@@ -31,8 +31,8 @@ impl OrderBudget {
         self.limit
     }
 
-    /// Takes the memory for an order of this size, until the result is dropped. A small order takes none, and one that is alone
-    /// may be larger than the limit.
+    /// Takes the memory for an order of this size, until the result is dropped. A small order takes none, and
+    /// one that is alone may be larger than the limit.
     pub(super) fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         let counted = if bytes > FREE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
         self.free.try_acquire_many(counted.min(self.limit)).ok()

@@ -1,5 +1,5 @@
-//! A node's requests to other nodes: questions, and orders for the leader. It finds out from the answer to an order, or from the
-//! error, whether the leader certainly did not carry it out.
+//! A node's requests to other nodes: questions, and orders for the leader. It finds out from the answer to an
+//! order, or from the error, whether the leader certainly did not carry it out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use super::message::{Address, GROUP_QUERY, ORDER_PATH, Outcome};
 use super::whois::{self, Found};
 use crate::dials::report::DIALS_PATH;
 
-/// How much longer than the order's own time limit this node waits. The leader answers at that limit at the latest, and
-/// its answer needs some time to arrive.
+/// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
+/// latest, and its answer needs some time to arrive.
 const MARGIN: Duration = Duration::from_millis(500);
 
 /// Sends orders and questions to other nodes.
@@ -31,8 +31,8 @@ pub(crate) struct Forwarder {
     orders: Exchange,
     /// Each question has a connection of its own, because another process may listen at the address by now.
     questions: Exchange,
-    /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused one does not delay
-    /// the shutdown of the other node.
+    /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused
+    /// one does not delay the shutdown of the other node.
     regular: Exchange,
     budget: OrderBudget,
 }
@@ -82,8 +82,8 @@ impl Forwarder {
         self.questions.ask_once_connected(address, request, within).await.into()
     }
 
-    /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for another group than the
-    /// node's own.
+    /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for
+    /// another group than the node's own.
     pub(crate) async fn send(
         &self,
         target: &str,
@@ -119,8 +119,9 @@ fn of_a_peer(method: Method, path: impl Into<String>) -> Request {
     Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
 }
 
-/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too large or incomplete with
-/// a bare status. That cannot be told from a proxy's answer, so its outcome is unknown too.
+/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too
+/// large or incomplete with a bare status. That cannot be told from a proxy's answer, so its outcome is
+/// unknown too.
 fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
     let (effect, reason) = match ErrorBody::of(&answer.body) {
         _ if answer.requires_tls() => (

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 /// The path at which a node receives orders from its peers.
 pub(crate) const ORDER_PATH: &str = "/node/v1/order";
 
-/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0 ignores it, and
-/// refuses the order because the group's id is not that of its cluster.
+/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0
+/// ignores it, and refuses the order because the group's id is not that of its cluster.
 pub(crate) const GROUP_QUERY: &str = "group=";
 
 /// The largest encoded size of an [`Address`], in bytes.
@@ -32,8 +32,8 @@ pub(crate) fn largest_order(config: &Config) -> usize {
     proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
 }
 
-/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by another node,
-/// or by a node of another cluster. That node must not carry out the order.
+/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by
+/// another node, or by a node of another cluster. That node must not carry out the order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Address {
     /// The node.
@@ -54,19 +54,19 @@ impl Address {
     }
 }
 
-/// A request that only the leader can carry out. Add variants only at the end, because nodes of different releases
-/// exchange it.
+/// A request that only the leader can carry out. Add variants only at the end, because nodes of different
+/// releases exchange it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Order<D = ()> {
     /// A proposal. Answered with its log id and the state machine's reply.
     Write(D),
-    /// A change of the members that may be repeated. Answered with the index of the entry that states it, if there was
-    /// anything to change.
+    /// A change of the members that may be repeated. Answered with the index of the entry that states it, if
+    /// there was anything to change.
     Change(MembershipChange<u64, BasicNode>),
     /// A leader transfer to the given node, or to the most suitable one. Answered with the previous leader.
     Transfer(Option<u64>),
-    /// A greater version of the cluster: the one named, or the newest that all members know. Answered with the version that
-    /// the cluster has then. A leader of release 0.1.0 refuses it.
+    /// A greater version of the cluster: the one named, or the newest that all members know. Answered with
+    /// the version that the cluster has then. A leader of release 0.1.0 refuses it.
     RaiseVersion(Option<ClusterVersion>),
     /// As `Change`, but the voters need not answer before it begins. A leader of release 0.1.0 refuses it.
     ForceChange(MembershipChange<u64, BasicNode>),
@@ -74,11 +74,11 @@ pub(crate) enum Order<D = ()> {
     OpenSession(u128),
     /// As `Write`, in a client session: it may be repeated.
     WriteInSession(ClientSession, D),
-    /// Asks whether the removal of this store is committed. Any member answers, after the leader has confirmed that the member is up
-    /// to date. Releases 0.1.0 and 0.2.0 refuse it.
+    /// Asks whether the removal of this store is committed. Any member answers, after the leader has
+    /// confirmed that the member is up to date. Releases 0.1.0 and 0.2.0 refuse it.
     IsRemoved(Replica<u64>),
-    /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states. Answered with [`Changed`].
-    /// Releases 0.1.0 and 0.2.0 refuse it.
+    /// As `Change`, or with `force` as `ForceChange`, but only of the membership that this entry states.
+    /// Answered with [`Changed`]. Releases 0.1.0 and 0.2.0 refuse it.
     ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
     /// Sets whether nodes demand the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
     SetTokenRequired(bool),
@@ -163,7 +163,8 @@ pub(crate) enum Outcome {
     Done(Vec<u8>),
     /// Certainly not proposed. Another node may accept it, or this one later.
     NotTaken(String),
-    /// Certainly not proposed, because the leader is overloaded. The caller should pause before it tries again.
+    /// Certainly not proposed, because the leader is overloaded. The caller should pause before it tries
+    /// again.
     Overloaded(String),
     /// Certainly not proposed, and asking again does not help.
     Refused(String),

@@ -1,7 +1,8 @@
 //! Orders: what only a leader carries out, and their way to it.
 //!
-//! A call makes an order (`message`) and hands it to `submit`. If another node leads, `forward` sends it there, and `receive` takes
-//! it. On the leader, `carry_out` calls Raft. `whois` is what comes of the other questions that `forward` asks.
+//! A call makes an order (`message`) and hands it to `submit`. If another node leads, `forward` sends it
+//! there, and `receive` takes it. On the leader, `carry_out` calls Raft. `whois` is what comes of the other
+//! questions that `forward` asks.
 
 pub(crate) mod budget;
 mod carry_out;

@@ -64,8 +64,8 @@ async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: 
     }
 }
 
-/// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`, whose replica
-/// is `raft`.
+/// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`,
+/// whose replica is `raft`.
 async fn check_and_carry_out(
     host: &Host,
     raft: &dyn AnyRaft,

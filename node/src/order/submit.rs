@@ -56,7 +56,8 @@ impl Replica {
         decode::<T, T>(&self.submit(order.erased(), &encoded).await?)
     }
 
-    /// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over. Returns the answer.
+    /// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over.
+    /// Returns the answer.
     fn submit<'a>(
         &'a self,
         order: Order<Proposal>,
@@ -86,8 +87,8 @@ impl Replica {
         })
     }
 
-    /// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the leader. The
-    /// first attempt on this node takes `order`; later ones decode it again from `encoded`.
+    /// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the
+    /// leader. The first attempt on this node takes `order`; later ones decode it again from `encoded`.
     async fn try_order(
         &self,
         order: &mut Option<Order<Proposal>>,
@@ -135,8 +136,8 @@ fn decode<T: DeserializeOwned, Named>(answer: &[u8]) -> Result<T, WriteError> {
         .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<Named>(&cause) })
 }
 
-/// Refuses a write that no leader could accept. It may be too large. Or it cannot be decoded again, and such a
-/// proposal must never get into a log.
+/// Refuses a write that no leader could accept. It may be too large. Or it cannot be decoded again, and such
+/// a proposal must never get into a log.
 fn check_write<C: NodeTypeConfig>(encoded: &[u8], limit: u64) -> Result<(), WriteError> {
     let size = encoded.len() as u64;
     if size > limit.saturating_add(ORDER_OVERHEAD_BYTES as u64) {

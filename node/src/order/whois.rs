@@ -1,4 +1,5 @@
-//! What is found at an address that is asked a question in JSON. So two processes do not run with the same node id.
+//! What is found at an address that is asked a question in JSON. So two processes do not run with the same
+//! node id.
 
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ pub(crate) enum Found<T = NodeStatus> {
     Nobody,
     /// A node of this library, with its answer.
     Node(Box<T>),
-    /// A connection was accepted and nothing came on it. A process that hangs, or was stopped, looks like that.
+    /// A connection was accepted and nothing came on it. A process that hangs, or was stopped, looks like
+    /// that.
     Silent,
     /// A node that requires TLS or a token, and was asked without.
     Closed,
-    /// A node that cannot answer now, for example one of an earlier release whose connections are all in use. With its reason.
+    /// A node that cannot answer now, for example one of an earlier release whose connections are all in use.
+    /// With its reason.
     Unavailable(String),
     /// Something that is no node of this library, or a node that does not know the question.
     Other,

@@ -11,12 +11,13 @@ use crate::backup::BackupError;
 use crate::parts::NodeTypeConfig;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Writes a proposal. When this returns, the proposal is durable on a quorum, and the leader has applied it.
+    /// Writes a proposal. When this returns, the proposal is durable on a quorum, and the leader has applied
+    /// it.
     ///
-    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The time limit
-    /// is `write_timeout_ms`. Until then, the node tries again if the proposal was certainly not accepted, but never if
-    /// it may have been. It begins no further attempt in the last second, or the last quarter of a shorter time: if that
-    /// attempt timed out, the outcome would be unknown.
+    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The
+    /// time limit is `write_timeout_ms`. Until then, the node tries again if the proposal was certainly not
+    /// accepted, but never if it may have been. It begins no further attempt in the last second, or the last
+    /// quarter of a shorter time: if that attempt timed out, the outcome would be unknown.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
@@ -27,8 +28,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.write(None, data).await
     }
 
-    /// Opens a client session, in which a write takes effect once even if it is repeated. Every node can do this. The session
-    /// that this returns has the number 0: before each write, add 1.
+    /// Opens a client session, in which a write takes effect once even if it is repeated. Every node can do
+    /// this. The session that this returns has the number 0: before each write, add 1.
     ///
     /// A session is for one write at a time. It expires an hour after its last write.
     ///
@@ -45,7 +46,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// ```
     ///
     /// # Errors
-    /// Like [`write`](Self::write), and [`WriteError::NoSessions`] if the cluster has a version without sessions.
+    /// Like [`write`](Self::write), and [`WriteError::NoSessions`] if the cluster has a version without
+    /// sessions.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -53,9 +55,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.open_session().await
     }
 
-    /// Like [`write`](Self::write), in a client session. If the outcome of an attempt is unknown, the node repeats the write
-    /// until `write_timeout_ms` is over, because in a session it takes effect only once. If the outcome is unknown even then,
-    /// call this again with the same session, number and proposal, on any node.
+    /// Like [`write`](Self::write), in a client session. If the outcome of an attempt is unknown, the node
+    /// repeats the write until `write_timeout_ms` is over, because in a session it takes effect only once. If
+    /// the outcome is unknown even then, call this again with the same session, number and proposal, on any
+    /// node.
     ///
     /// # Errors
     /// Like [`write`](Self::write), [`WriteError::SessionOver`] and [`WriteError::ReplyDropped`].
@@ -70,12 +73,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.write(Some(session), data).await
     }
 
-    /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns, this node
-    /// has applied everything that was committed when the call was made, except with [`Consistency::Stale`]. Every node
-    /// can do this.
+    /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns,
+    /// this node has applied everything that was committed when the call was made, except with
+    /// [`Consistency::Stale`]. Every node can do this.
     ///
     /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are off.
+    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
+    /// off.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -83,15 +87,18 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.confirmed(consistency).await.map(drop)
     }
 
-    /// The state of the application as a backup, in pieces. By default it has every write that was acknowledged before the call;
-    /// with [`Consistency::Stale`], what this node has. The node takes a snapshot for it if the one that it has is older.
+    /// The state of the application as a backup, in pieces. By default it has every write that was
+    /// acknowledged before the call; with [`Consistency::Stale`], what this node has. The node takes a
+    /// snapshot for it if the one that it has is older.
     ///
-    /// A backup holds only the group 0. So it is refused if this node has other groups, or any member that answers.
+    /// A backup holds only the group 0. So it is refused if this node has other groups, or any member that
+    /// answers.
     ///
     /// [`Backup`](crate::Backup) reads and restores what these bytes are when they are written to a file.
     ///
     /// # Errors
-    /// See [`BackupError`]. If the stream returns an error, the backup is incomplete, and a restore refuses it.
+    /// See [`BackupError`]. If the stream returns an error, the backup is incomplete, and a restore refuses
+    /// it.
     pub async fn backup(
         &self,
         consistency: Consistency,

@@ -1,6 +1,7 @@
 //! `RaftNode`: the handle of a running node with any log store, state machine and network.
 //!
-//! It has the application's types, the public calls and their documentation. The work is done by its `Replica`.
+//! It has the application's types, the public calls and their documentation. The work is done by its
+//! `Replica`.
 
 mod data;
 mod members;
@@ -26,10 +27,11 @@ use crate::http::bodies::BodyError;
 use crate::parts::NodeTypeConfig;
 
 /// A handle to a running node with any log store, state machine, network and clock. In addition to
-/// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to the leader.
+/// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to
+/// the leader.
 ///
-/// The handle is cheap to clone. When the last one is dropped, the node stops, and does not wait for unfinished
-/// requests; [`shutdown`](RaftNode::shutdown) does.
+/// The handle is cheap to clone. When the last one is dropped, the node stops, and does not wait for
+/// unfinished requests; [`shutdown`](RaftNode::shutdown) does.
 pub struct RaftNode<C: NodeTypeConfig> {
     pub(crate) replica: Arc<Replica>,
     types: PhantomData<fn(C) -> C>,
@@ -58,14 +60,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.host.open().as_ref().map(|open| get(typed(&*open.bootstrap as &dyn Any)))
     }
 
-    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and snapshots. It
-    /// implements `RaftServer`, which a network of your own needs.
+    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
+    /// snapshots. It implements `RaftServer`, which a network of your own needs.
     pub fn raft(&self) -> &Raft<C> {
         typed(&*self.replica.raft as &dyn Any)
     }
 
-    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it needs a store for groups
-    /// and the network over HTTP/2.
+    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it
+    /// needs a store for groups and the network over HTTP/2.
     pub fn groups(&self) -> Option<MultiRaft<C>> {
         let groups: Arc<dyn Any> = self.replica.host.groups()?;
         Some(typed::<MultiRaft<C>>(&*groups).clone())
@@ -91,20 +93,24 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self.replica.host.address
     }
 
-    /// Answers nodes that ask to form a cluster. A network of your own needs it. `None` after the node was shut down.
+    /// Answers nodes that ask to form a cluster. A network of your own needs it. `None` after the node was
+    /// shut down.
     pub fn formation_server(&self) -> Option<Arc<dyn FormationServer<C>>> {
         self.with_bootstrap(|bootstrap| bootstrap.formation.clone() as _)
     }
 
-    /// Answers nodes that ask to join the cluster. A network of your own needs it. `None` after the node was shut down.
+    /// Answers nodes that ask to join the cluster. A network of your own needs it. `None` after the node was
+    /// shut down.
     pub fn join_server(&self) -> Option<Arc<dyn JoinServer<C>>> {
         self.with_bootstrap(|bootstrap| bootstrap.admission.clone() as _)
     }
 
-    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes: axum's extractors,
-    /// such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of the memory budget.
+    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes:
+    /// axum's extractors, such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of
+    /// the memory budget.
     ///
-    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md` has the rules.
+    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md`
+    /// has the rules.
     ///
     /// ```no_run
     /// # use openraft_node::{BodyError, NodeTypeConfig, RaftNode};
@@ -130,8 +136,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.read_body(body, limit).await
     }
 
-    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time, for example
-    /// if other nodes are never started: use a timeout of your own.
+    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time,
+    /// for example if other nodes are never started: use a timeout of your own.
     ///
     /// # Errors
     /// If this can no longer happen: the node has stopped, was removed, or was permanently refused.
@@ -142,15 +148,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.ready().await
     }
 
-    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that the
-    /// application panicked. After [`Fatal::Replaced`], shut it down and start it again.
+    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that
+    /// the application panicked. After [`Fatal::Replaced`], shut it down and start it again.
     pub async fn stopped(&self) -> Fatal {
         self.replica.stopped().await
     }
 
-    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose, such as a long poll or a stream of
-    /// events, should wait for this too, and then send its client to another node. Otherwise it delays the shutdown by
-    /// `drain_timeout`, and is cut off.
+    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose, such as a
+    /// long poll or a stream of events, should wait for this too, and then send its client to another node.
+    /// Otherwise it delays the shutdown by `drain_timeout`, and is cut off.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -158,9 +164,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.closing().await
     }
 
-    /// Stops the node. First [`closing`](Self::closing) returns, and the node hands over every group that it leads. Then it accepts
-    /// no new connections, and finishes the present requests within `drain_timeout`. When this returns, the store may be opened
-    /// again.
+    /// Stops the node. First [`closing`](Self::closing) returns, and the node hands over every group that it
+    /// leads. Then it accepts no new connections, and finishes the present requests within `drain_timeout`.
+    /// When this returns, the store may be opened again.
     ///
     /// # Errors
     /// If the node had already stopped for another reason.
@@ -171,10 +177,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.shutdown().await
     }
 
-    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The node serves
-    /// them under `/node/v1`. Use this to serve them under another path too: with `routes_for` and [`Role::Monitor`](crate::Role::Monitor), since each checks
-    /// the role that it needs itself. On a server of your own, they check no credentials. They have no fallbacks, and do not keep
-    /// the node alive.
+    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The
+    /// node serves them under `/node/v1`. Use this to serve them under another path too: with `routes_for`
+    /// and [`Role::Monitor`](crate::Role::Monitor), since each checks the role that it needs itself. On a
+    /// server of your own, they check no credentials. They have no fallbacks, and do not keep the node alive.
     #[cfg(feature = "routes")]
     pub fn admin_routes(&self) -> Router {
         self.replica.admin_routes()

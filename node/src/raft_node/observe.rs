@@ -17,8 +17,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.status()
     }
 
-    /// What this node and each member of its cluster say of themselves. This node asks the members all at once, and waits for a
-    /// second at most. While it is no member itself, it comes last.
+    /// What this node and each member of its cluster say of themselves. This node asks the members all at
+    /// once, and waits for a second at most. While it is no member itself, it comes last.
     pub async fn cluster_status(&self) -> Vec<FoundNode> {
         self.replica.cluster_status().await
     }
@@ -33,8 +33,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.groups_health(within).await
     }
 
-    /// The metrics of this node in the text form of Prometheus, whose name is [`PROMETHEUS`](crate::PROMETHEUS). `GET /node/v1/metrics` answers with
-    /// them.
+    /// The metrics of this node in the text form of Prometheus, whose name is
+    /// [`PROMETHEUS`](crate::PROMETHEUS). `GET /node/v1/metrics` answers with them.
     pub fn prometheus(&self) -> String {
         self.replica.prometheus()
     }
@@ -44,8 +44,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.why_not_ready()
     }
 
-    /// As [`why_not_ready`](Self::why_not_ready), but asks the leader: a node is ready if it has, within a second, everything that
-    /// was committed when this was called.
+    /// As [`why_not_ready`](Self::why_not_ready), but asks the leader: a node is ready if it has, within a
+    /// second, everything that was committed when this was called.
     ///
     /// # Errors
     /// Why it is not, in words for an operator.
@@ -53,8 +53,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.check_ready().await
     }
 
-    /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor forward
-    /// requests.
+    /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor
+    /// forward requests.
     pub fn why_no_member(&self) -> Option<String> {
         self.replica.why_no_member()
     }
@@ -69,14 +69,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.why_no_quorum()
     }
 
-    /// Where the leader is found, if it is known and is another node. `None` in a route that answers a request at the
-    /// [address for clients](crate::NodeBuilder::listen_clients): that client may be unable to reach the leader there.
+    /// Where the leader is found, if it is known and is another node. `None` in a route that answers a
+    /// request at the [address for clients](crate::NodeBuilder::listen_clients): that client may be unable to
+    /// reach the leader there.
     pub fn leader_elsewhere(&self) -> Option<String> {
         self.replica.leader_elsewhere()
     }
 
-    /// The nodes to which this node or another voter has failed to connect, and has not connected since. A program that moves
-    /// leaders should give them no group: writes might not reach them, and they would hand it over again.
+    /// The nodes to which this node or another voter has failed to connect, and has not connected since. A
+    /// program that moves leaders should give them no group: writes might not reach them, and they would hand
+    /// it over again.
     ///
     /// Only leaders are dialled regularly, so a node that is down may be missing. With a
     /// [network of its own](crate::NodeBuilder::network), a node dials nobody, and this is empty.
@@ -84,8 +86,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.undialled_nodes()
     }
 
-    /// The counters of what this node sends to each of its peers. A node with a [network of its own](crate::NodeBuilder::network)
-    /// counts nothing.
+    /// The counters of what this node sends to each of its peers. A node with a [network of its
+    /// own](crate::NodeBuilder::network) counts nothing.
     pub fn traffic(&self) -> &Traffic<u64> {
         &self.replica.host.traffic
     }

@@ -1,6 +1,6 @@
-//! A node with the smallest application. In builds without optimization, the compiler takes generic code from a
-//! library that has it already. So this library has what is the same for every application, and programs are compiled
-//! faster.
+//! A node with the smallest application. In builds without optimization, the compiler takes generic code from
+//! a library that has it already. So this library has what is the same for every application, and programs
+//! are compiled faster.
 
 use openraft_client::App;
 use openraft_engine::LogId;

@@ -1,4 +1,5 @@
-//! This crate's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
+//! This crate's decoders as plain functions, for property tests and fuzzing: see
+//! `openraft_adapters::fuzzing`.
 
 use std::collections::BTreeMap;
 use std::io::Write;

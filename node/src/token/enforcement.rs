@@ -13,14 +13,15 @@ use crate::parts::NodeTypeConfig;
 /// Tells the server whether to demand the token from other nodes.
 pub(crate) type DemandToken = Box<dyn Fn(bool) + Send>;
 
-/// Makes the server hand out no data without the token while the membership in force requires it, whether or not that names this
-/// node. A node that joins has the whole state before it learns of its admission.
+/// Makes the server hand out no data without the token while the membership in force requires it, whether or
+/// not that names this node. A node that joins has the whole state before it learns of its admission.
 pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) {
     let metrics = raft.metrics();
     slot.demand_token_for_data(move || metrics.borrow().membership.membership.requires_token());
 }
 
-/// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with the node.
+/// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with
+/// the node.
 pub(crate) fn demand_when_required(
     node: &Replica,
     demand: DemandToken,
@@ -58,8 +59,8 @@ pub(crate) fn demand_when_required(
     }
 }
 
-/// Stops `node`, which has no token, if it learns that it needs one. It may have been restarted without the token before the entry
-/// reached it. The future ends with the node.
+/// Stops `node`, which has no token, if it learns that it needs one. It may have been restarted without the
+/// token before the entry reached it. The future ends with the node.
 pub(crate) fn stop_when_required(node: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
     let (raft, token, weak) = (node.raft.clone(), node.host.token.clone(), Arc::downgrade(node));
     let closing = node.host.reached(Phase::Closing);

@@ -13,11 +13,12 @@ use crate::erased::raft::AnyRaft;
 /// The network that sends this node's token to its peers, or why there is none.
 pub(crate) type TokenNetwork = Result<Arc<dyn AnyTokenNetwork>, &'static str>;
 
-/// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that replica, and its metrics.
+/// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that
+/// replica, and its metrics.
 pub(crate) struct TokenRequirement {
     pub(super) versions: Arc<Versions>,
-    /// The membership in force at the start. A store learns only with its next write that an entry is committed, so this one counts
-    /// as committed until another is in force.
+    /// The membership in force at the start. A store learns only with its next write that an entry is
+    /// committed, so this one counts as committed until another is in force.
     found: Option<LogId<u64>>,
     /// Whether the node may be joining. If not, a membership without its id is one after its removal.
     joins: bool,
@@ -39,8 +40,8 @@ impl TokenRequirement {
         self.versions.plans_to_require_token() || raft.requires_token()
     }
 
-    /// Like [`is_demanded`](Self::is_demanded), by the membership in force, committed or not. While this holds, a node does not run
-    /// without a token.
+    /// Like [`is_demanded`](Self::is_demanded), by the membership in force, committed or not. While this
+    /// holds, a node does not run without a token.
     pub(crate) fn is_stated(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
         let stated = &metrics.membership.membership;
         let me = raft.replica();

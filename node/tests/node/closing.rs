@@ -14,7 +14,8 @@ use tokio::task::JoinHandle;
 
 use crate::shared::{Words, end};
 
-/// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and `/watch` when the node closes.
+/// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and
+/// `/watch` when the node closes.
 struct Polls {
     arrived: Semaphore,
     released: Semaphore,

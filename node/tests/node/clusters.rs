@@ -320,14 +320,16 @@ async fn a_change_that_began_and_found_no_leader_afterwards_is_of_unknown_outcom
     let leader = nodes[0].raft().metrics().borrow().current_leader.unwrap();
     let leader = nodes.remove(leader as usize - 1);
     let gone = if leader.address() == cluster[0].1 { 2 } else { 1 };
-    // The leader raises the version of a new cluster, which is a change too. Another one can begin only when it is committed.
+    // The leader raises the version of a new cluster, which is a change too. Another one can begin only when
+    // it is committed.
     let mut metrics = leader.raft().metrics();
     let settled = metrics.wait_for(|now| {
         let stored = &now.membership;
         stored.membership.version() == ClusterVersion::NEWEST && stored.log_id <= now.committed
     });
     tokio::time::timeout(Duration::from_secs(30), settled).await.expect("the version is raised").unwrap();
-    // One after the other: the leader keeps its quorum until the second one stops, and leads for three seconds after that.
+    // One after the other: the leader keeps its quorum until the second one stops, and leads for three
+    // seconds after that.
     for node in &nodes {
         node.shutdown().await.unwrap();
     }

@@ -10,7 +10,8 @@ use openraft_test_support::ports::addresses;
 use crate::clusters::{start, three};
 use crate::shared::{Words, end};
 
-/// Written for release 0.2.0, which has no `Protocol`. This module imports that trait, as `use openraft_node::*` would.
+/// Written for release 0.2.0, which has no `Protocol`. This module imports that trait, as
+/// `use openraft_node::*` would.
 struct OfRelease02<A: App> {
     node: Node<A>,
     groups: Groups<A>,

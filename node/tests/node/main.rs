@@ -1,5 +1,5 @@
-//! Whole nodes in one process, with real directories and real sockets. One program, because each would compile the whole
-//! stack for itself.
+//! Whole nodes in one process, with real directories and real sockets. One program, because each would
+//! compile the whole stack for itself.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Real sockets keep real time.
 

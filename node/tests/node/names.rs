@@ -1,4 +1,5 @@
-//! A program that depends only on this package can name the types to which its calls lead. The test is that this compiles.
+//! A program that depends only on this package can name the types to which its calls lead. The test is that
+//! this compiles.
 
 use openraft_node::compiled_once::Sum;
 use openraft_node::{

@@ -1,4 +1,5 @@
-//! Answers that no node has sent, such as those of a proxy. The write may have reached a node, so it is not sent again.
+//! Answers that no node has sent, such as those of a proxy. The write may have reached a node, so it is not
+//! sent again.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! A node that was set back or has lost its disk comes back with a new store, and no removal takes a node that a group needs.
+//! A node that was set back or has lost its disk comes back with a new store, and no removal takes a node
+//! that a group needs.
 
 use std::path::Path;
 
@@ -39,7 +40,8 @@ async fn with_a_group(dir: &Path) -> (Vec<(u64, String)>, Vec<Node<Words>>) {
     (list, nodes)
 }
 
-/// Lets node 1 replace node 3. On a busy machine, a member may answer too late, and an operator would repeat the order too.
+/// Lets node 1 replace node 3. On a busy machine, a member may answer too late, and an operator would repeat
+/// the order too.
 async fn replace(nodes: &[Node<Words>], address: Option<&str>) -> ReplacedNode {
     let mut errors = Vec::new();
     while errors.len() < 5 {
@@ -94,7 +96,8 @@ async fn a_node_that_was_set_back_moves_its_files_aside_and_joins_with_a_new_sto
     let refused = request(old.address(), "POST", "/node/v1/rejoin", order.as_bytes()).await.json();
     assert_eq!(refused["Err"], "the leader still has it as a member");
 
-    // As if an earlier call had been interrupted after its first step. The last call finds nothing left to do.
+    // As if an earlier call had been interrupted after its first step. The last call finds nothing left to
+    // do.
     nodes[0].raft_node().remove(Removal::of(3)).await.unwrap();
     for _ in 0..2 {
         assert_eq!(replace(&nodes, Some(old.address())).await, ReplacedNode::Restarts);

@@ -17,7 +17,8 @@ pub(crate) static OLD_WORD_IS_FORGOTTEN: AtomicBool = AtomicBool::new(false);
 /// The application cannot restore a state whose last word is this one.
 pub(crate) const BAD_LAST_WORD: &str = "a word after which no snapshot succeeds";
 
-/// A command and a query that add a permit to [`HELD`], and then block their thread until they get one of [`RELEASED`].
+/// A command and a query that add a permit to [`HELD`], and then block their thread until they get one of
+/// [`RELEASED`].
 pub(crate) const SLOW_WORD: &str = "wait";
 pub(crate) const SLOW_QUERY: usize = usize::MAX - 1;
 pub(crate) static HELD: Semaphore = Semaphore::const_new(0);

@@ -1,5 +1,5 @@
-//! `Applier`: calls the state machine. It checks that entries and snapshots follow what was applied, and answers the writes
-//! that wait for them.
+//! `Applier`: calls the state machine. It checks that entries and snapshots follow what was applied, and
+//! answers the writes that wait for them.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -23,8 +23,8 @@ use crate::{ForwardToLeader, WriteError, WriteReply};
 
 /// A command for the state machine.
 pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
-    /// Apply the entries from `since` to `upto`. `tail` contains the last ones; those before it are read from the log
-    /// store.
+    /// Apply the entries from `since` to `upto`. `tail` contains the last ones; those before it are read from
+    /// the log store.
     Apply { since: u64, upto: LogIdOf<C>, tail: EntryRange<C> },
     /// Build a snapshot.
     BuildSnapshot,
@@ -46,16 +46,16 @@ impl<C: RaftTypeConfig> StateMachineCommand<C> {
 /// The state machine, and what the core or the task needs to call it.
 pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) machine: Box<dyn RaftStateMachine<C>>,
-    /// True while the task calls the state machine. It stays true if the state machine fails or panics, so that the
-    /// core does not call it again.
+    /// True while the task calls the state machine. It stays true if the state machine fails or panics, so
+    /// that the core does not call it again.
     pub(crate) in_use: bool,
     /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
     pub(crate) missing: Option<u64>,
-    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here, because the state may
-    /// have moved on since the engine ordered them.
+    /// The last entry whose effect is in the state. Batches and snapshots are checked against it here,
+    /// because the state may have moved on since the engine ordered them.
     pub(crate) applied: Option<LogIdOf<C>>,
-    /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a damaged entry,
-    /// and is unknown until the next one is applied.
+    /// The membership in force at the last applied entry. Snapshots contain it. `None`: it may be stated in a
+    /// damaged entry, and is unknown until the next one is applied.
     pub(crate) membership: Option<StoredMembershipOf<C>>,
     pub(crate) log: Arc<LogReader<C>>,
     pub(crate) env: Env,
@@ -64,8 +64,8 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) chunks: Chunks,
     /// The task that builds a snapshot. It is aborted when the node stops.
     pub(crate) builder: Option<TaskHandle>,
-    /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits until all
-    /// clones are dropped.
+    /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits
+    /// until all clones are dropped.
     pub(crate) using: Arc<oneshot::Sender<Infallible>>,
 }
 
@@ -96,8 +96,9 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
-    /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was ordered in the
-    /// place of a damaged entry is too old if the entry was repaired and applied in the meantime.
+    /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was
+    /// ordered in the place of a damaged entry is too old if the entry was repaired and applied in the
+    /// meantime.
     async fn install_snapshot(&mut self, meta: SnapshotMetaOf<C>) -> Result<(), StorageError> {
         let last = meta.last_log_id;
         let goes_back = |applied: &LogIdOf<C>| {
@@ -155,7 +156,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(())
     }
 
-    /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last one.
+    /// Applies entries in batches. The first one must have the index `next`. Returns the index after the last
+    /// one.
     async fn apply_entries(&mut self, entries: EntryRange<C>, next: u64) -> Result<u64, StorageError> {
         let Some(last) = entries.last_log_id().filter(|_| entries.first_index() == Some(next)) else {
             let action = format!("applying from index {next}");
@@ -167,8 +169,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         Ok(last.index + 1)
     }
 
-    /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise returns
-    /// them, for the task: the core must not be occupied for long.
+    /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise
+    /// returns them, for the task: the core must not be occupied for long.
     pub(super) fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
@@ -189,7 +191,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.applied(&entries, content, replies)
     }
 
-    /// A batch was applied: answers its writes, updates the membership, and hashes the state if this index requires it.
+    /// A batch was applied: answers its writes, updates the membership, and hashes the state if this index
+    /// requires it.
     fn applied(
         &mut self,
         entries: &EntryRange<C>,
@@ -207,12 +210,12 @@ impl<C: RaftTypeConfig> Applier<C> {
             ));
         }
         self.applied = Some(last);
-        // Taken only after the checks: if they fail, the writes are still there, and the core answers them with the
-        // cause.
+        // Taken only after the checks: if they fail, the writes are still there, and the core answers them
+        // with the cause.
         let mut pending = self.pending.take_through(last.index);
         let states_any = entries.runs().any(|run| run.membership().is_some());
-        // The entries matter only if callers wait for replies or if one contains a membership. On followers this is
-        // rare.
+        // The entries matter only if callers wait for replies or if one contains a membership. On followers
+        // this is rare.
         let of_interest = if states_any || !pending.is_empty() { entries } else { &EntryRange::empty() };
         for entry in of_interest.iter() {
             let (log_id, index) = (entry.log_id, entry.log_id.index);
@@ -229,7 +232,8 @@ impl<C: RaftTypeConfig> Applier<C> {
             if pending.front().is_some_and(|write| write.log_id.index == index) {
                 let write = pending.pop_front().expect("just seen");
                 match result {
-                    // This node lost its leadership, and a later leader has committed another entry at this index.
+                    // This node lost its leadership, and a later leader has committed another entry at this
+                    // index.
                     _ if write.log_id != log_id => write.caller.replaced(self.led_by(log_id)),
                     Some(result) => write.answer(result),
                     None => write.caller.opened(log_id),
@@ -252,8 +256,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         ForwardToLeader::of(&known.membership, Some(log_id.leader_id.node_id))
     }
 
-    /// Answers writes that were committed but not applied when a snapshot replaced them. The snapshot contains their
-    /// effect, but not their replies.
+    /// Answers writes that were committed but not applied when a snapshot replaced them. The snapshot
+    /// contains their effect, but not their replies.
     fn answer_covered(&self, last: Option<LogIdOf<C>>) {
         let Some(last) = last else { return };
         for write in self.pending.take_through(last.index) {
@@ -261,8 +265,8 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
-    /// Takes the view of the state between two batches, and starts a task that writes the snapshot while other entries
-    /// are applied.
+    /// Takes the view of the state between two batches, and starts a task that writes the snapshot while
+    /// other entries are applied.
     async fn build_snapshot(&mut self) -> Result<(), StorageError> {
         let inbox = self.inbox.clone();
         let builder = match self.membership.clone() {

@@ -1,5 +1,5 @@
-//! `Chunks`: cuts entries into batches for the state machine, by weight and at the indexes where all nodes hash their
-//! state.
+//! `Chunks`: cuts entries into batches for the state machine, by weight and at the indexes where all nodes
+//! hash their state.
 
 use openraft_adapters::{EntryRange, RaftTypeConfig};
 
@@ -13,7 +13,8 @@ pub(crate) struct Chunks {
 }
 
 impl Chunks {
-    /// Whether the state is hashed after the entry at `index` was applied. The answer is the same on every node.
+    /// Whether the state is hashed after the entry at `index` was applied. The answer is the same on every
+    /// node.
     pub(crate) fn is_hashed(&self, index: u64) -> bool {
         self.state_hash_every.is_some_and(|every| index.is_multiple_of(every))
     }

@@ -1,6 +1,8 @@
-//! The lane of the state machine: its commands wait here, and are carried out in order by a task or by the core itself.
+//! The lane of the state machine: its commands wait here, and are carried out in order by a task or by the
+//! core itself.
 //!
-//! `applier` carries out one command. `chunks` cuts entries to size for it, and `pending_writes` has the callers that it answers.
+//! `applier` carries out one command. `chunks` cuts entries to size for it, and `pending_writes` has the
+//! callers that it answers.
 
 pub(crate) mod applier;
 pub(crate) mod chunks;
@@ -29,9 +31,10 @@ use applier::{Applier, StateMachineCommand};
 
 /// The core's access to the state machine.
 ///
-/// The state machine has a task of its own, because it may be slow. There is one only while it has commands: a node may have
-/// thousands of idle groups. If a state machine can apply at once, the core calls it directly, provided that the task has nothing
-/// left to do for the core. Starting a task for every write would cost as much as the write.
+/// The state machine has a task of its own, because it may be slow. There is one only while it has commands:
+/// a node may have thousands of idle groups. If a state machine can apply at once, the core calls it
+/// directly, provided that the task has nothing left to do for the core. Starting a task for every write
+/// would cost as much as the write.
 pub(crate) struct StateMachineLane<C: RaftTypeConfig>(Arc<Worker<C>>);
 
 /// The commands for the state machine, and the task that carries them out.
@@ -67,7 +70,8 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         Snapshots(self.0.clone())
     }
 
-    /// Drops the applier's own copy of `membership`, if it has one. It gets one when it reads the entry from the log store.
+    /// Drops the applier's own copy of `membership`, if it has one. It gets one when it reads the entry from
+    /// the log store.
     pub(crate) fn share(&self, membership: &StoredMembershipOf<C>) {
         if let Ok(mut applier) = self.0.applier.try_lock()
             && applier.membership.as_ref() == Some(membership)
@@ -82,8 +86,8 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         self.0.take(command);
     }
 
-    /// Applies the entries from `since` to `upto`, or leaves that to the task. `tail` contains the last of them.
-    /// Returns whether they are applied already.
+    /// Applies the entries from `since` to `upto`, or leaves that to the task. `tail` contains the last of
+    /// them. Returns whether they are applied already.
     ///
     /// # Errors
     /// If the state machine was called here and failed.
@@ -93,7 +97,8 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         upto: LogIdOf<C>,
         mut tail: EntryRange<C>,
     ) -> Result<bool, StorageError> {
-        // With a count of zero, the task has completed all earlier commands of the core and changes nothing any more.
+        // With a count of zero, the task has completed all earlier commands of the core and changes nothing
+        // any more.
         if self.0.ordered.load(Ordering::Acquire) == 0
             && tail.first_index() == Some(since)
             && let Ok(mut applier) = self.0.applier.try_lock()
@@ -173,8 +178,8 @@ impl<C: RaftTypeConfig> Worker<C> {
     }
 }
 
-/// The snapshots of the state machine, for the tasks that exchange them with other nodes. If the state machine gives no
-/// access to them, its task is asked, which may take as long as an `apply`.
+/// The snapshots of the state machine, for the tasks that exchange them with other nodes. If the state
+/// machine gives no access to them, its task is asked, which may take as long as an `apply`.
 pub(crate) struct Snapshots<C: RaftTypeConfig>(Arc<Worker<C>>);
 
 /// The same, without keeping the state machine.

@@ -1,8 +1,10 @@
-//! `PendingWrites`: proposed writes that are not applied yet. The core and the state machine's task share them.
+//! `PendingWrites`: proposed writes that are not applied yet. The core and the state machine's task share
+//! them.
 //!
-//! The state machine's task answers a write when it has applied the entry at its index. If the node has lost its
-//! leadership meanwhile, this may be another entry: then the write never takes effect. The core answers a write when its
-//! deadline passes, or when the node ends. So a caller gets an answer even if the state machine blocks, fails or panics.
+//! The state machine's task answers a write when it has applied the entry at its index. If the node has lost
+//! its leadership meanwhile, this may be another entry: then the write never takes effect. The core answers a
+//! write when its deadline passes, or when the node ends. So a caller gets an answer even if the state
+//! machine blocks, fails or panics.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,14 +28,15 @@ impl<C: RaftTypeConfig> PendingWrite<C> {
         self.caller.answer(result);
     }
 
-    /// Answers that the outcome is unknown: the write may still take effect, or has taken effect but its reply is lost.
+    /// Answers that the outcome is unknown: the write may still take effect, or has taken effect but its
+    /// reply is lost.
     pub(crate) fn unknown(self, reason: &'static str) {
         self.answer(Err(WriteError::OutcomeUnknown { reason }));
     }
 }
 
-/// The writes, in ascending order of their indexes. All clones share one queue. The lock is taken once for a batch, and
-/// is never held while a caller is answered.
+/// The writes, in ascending order of their indexes. All clones share one queue. The lock is taken once for a
+/// batch, and is never held while a caller is answered.
 pub(crate) struct PendingWrites<C: RaftTypeConfig>(Arc<Mutex<VecDeque<PendingWrite<C>>>>);
 
 impl<C: RaftTypeConfig> Clone for PendingWrites<C> {
@@ -51,8 +54,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         self.0.lock().is_empty()
     }
 
-    /// Adds writes in ascending order of their indexes. Returns those that waited at the same indexes or later: this node
-    /// proposed them when it led before, and its log no longer has them.
+    /// Adds writes in ascending order of their indexes. Returns those that waited at the same indexes or
+    /// later: this node proposed them when it led before, and its log no longer has them.
     pub(crate) fn push(&self, writes: Vec<PendingWrite<C>>) -> VecDeque<PendingWrite<C>> {
         let mut held = self.0.lock();
         if held.is_empty() {
@@ -81,7 +84,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         std::mem::take(&mut self.0.lock())
     }
 
-    /// The writes from `index` on must be answered by `deadline`, if theirs is later. Returns whether there are any.
+    /// The writes from `index` on must be answered by `deadline`, if theirs is later. Returns whether there
+    /// are any.
     pub(crate) fn limit_from(&self, index: u64, deadline: Timestamp) -> bool {
         let mut held = self.0.lock();
         let begin = held.partition_point(|write| write.log_id.index < index);
@@ -89,7 +93,8 @@ impl<C: RaftTypeConfig> PendingWrites<C> {
         begin < held.len()
     }
 
-    /// Removes and returns the writes whose deadline has passed. Also returns the earliest deadline of the others.
+    /// Removes and returns the writes whose deadline has passed. Also returns the earliest deadline of the
+    /// others.
     pub(crate) fn take_late(&self, now: Timestamp) -> (Vec<PendingWrite<C>>, Option<Timestamp>) {
         let mut held = self.0.lock();
         let (mut late, mut earliest) = (Vec::new(), None::<Timestamp>);

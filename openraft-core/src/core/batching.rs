@@ -1,7 +1,7 @@
 //! `Batching`: whether the writes that wait are proposed now, or the core first lets more of them come.
 //!
-//! Each batch costs a write to the log and a message to every follower, so a few large batches are cheaper than many small
-//! ones. A caller that is alone is never delayed. The first row that applies decides:
+//! Each batch costs a write to the log and a message to every follower, so a few large batches are cheaper
+//! than many small ones. A caller that is alone is never delayed. The first row that applies decides:
 //!
 //! | situation | step |
 //! |---|---|
@@ -15,25 +15,27 @@ use std::time::Duration;
 use openraft_adapters::Tuning;
 use openraft_engine::Timestamp;
 
-/// The longest time of a short batch, apart from the processor time for each of its writes. A thread needs about as long to
-/// wake up, so no caller notices the wait for such a batch.
+/// The longest time of a short batch, apart from the processor time for each of its writes. A thread needs
+/// about as long to wake up, so no caller notices the wait for such a batch.
 const SHORT_BATCH: Duration = Duration::from_micros(100);
 const SHORT_BATCH_FOR_EACH_WRITE: Duration = Duration::from_nanos(500);
 
 /// Writes stop waiting for the batch before them when this time has passed since it was proposed.
 const LONG_BATCH: Duration = Duration::from_millis(1);
 
-/// The core does not yield to further writes after this time, because answers of followers and heartbeats wait too.
+/// The core does not yield to further writes after this time, because answers of followers and heartbeats
+/// wait too.
 const LONGEST_YIELD: Duration = Duration::from_millis(1);
 
 /// What the core does with the writes that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Propose,
-    /// Let the ready tasks run once, then propose. The first write wakes the core, and the runtime runs the core before the
-    /// other callers.
+    /// Let the ready tasks run once, then propose. The first write wakes the core, and the runtime runs the
+    /// core before the other callers.
     YieldOnce,
-    /// Let the ready tasks run, and the runtime poll its sockets, as long as [`Batching::yields_again`] says so. Then propose.
+    /// Let the ready tasks run, and the runtime poll its sockets, as long as [`Batching::yields_again`] says
+    /// so. Then propose.
     YieldWhileWritesArrive,
     /// Propose when the batch before is applied, at the latest at this time.
     WaitUntil(Timestamp),
@@ -59,7 +61,8 @@ pub(super) struct Batching {
     batch: Option<Batch>,
     /// Whether the last batch took only a short time.
     batches_are_short: bool,
-    /// Whether the last batch was not durable yet at the end of the turn that proposed it, as with any log on a disk.
+    /// Whether the last batch was not durable yet at the end of the turn that proposed it, as with any log on
+    /// a disk.
     appends_take_time: bool,
     /// How many entries were applied together last. About as many callers may be about to write again.
     answered: usize,
@@ -114,7 +117,8 @@ impl Batching {
         requests >= self.full
     }
 
-    /// Whether the core goes on yielding, if its last yield has brought `arrived` requests and the first was `elapsed` ago.
+    /// Whether the core goes on yielding, if its last yield has brought `arrived` requests and the first was
+    /// `elapsed` ago.
     pub(super) fn yields_again(arrived: usize, elapsed: Duration) -> bool {
         arrived > 0 && elapsed < LONGEST_YIELD
     }
@@ -132,8 +136,9 @@ impl Batching {
         self.answered = count;
     }
 
-    /// Notes at the end of a turn how far the batch has come. `flushed` and `applied` are the indexes after the last such entries.
-    /// `applied` is `None` if this node no longer leads, so that nothing waits for its batch.
+    /// Notes at the end of a turn how far the batch has come. `flushed` and `applied` are the indexes after
+    /// the last such entries. `applied` is `None` if this node no longer leads, so that nothing waits for its
+    /// batch.
     #[inline]
     pub(super) fn end_turn(&mut self, now: Timestamp, flushed: u64, applied: Option<u64>) {
         let Some(Batch { end, began, short }) = self.batch else { return };

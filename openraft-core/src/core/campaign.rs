@@ -1,4 +1,5 @@
-//! The core's part in the limit on [campaigns](crate::host::tickets): when it asks for a ticket, and when it gives it back.
+//! The core's part in the limit on [campaigns](crate::host::tickets): when it asks for a ticket, and when it
+//! gives it back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use openraft_engine::{ServerState, Timestamp};
 use super::RaftCore;
 use crate::host::tickets::{Candidate, Ticket};
 
-/// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns first, so that
-/// not all nodes campaign for the same groups.
+/// How long a group waits for its former leader after a start, if no ticket is free. That node campaigns
+/// first, so that not all nodes campaign for the same groups.
 const FORMER_LEADER_FIRST: Duration = Duration::from_secs(10);
 /// A core that waits for a ticket does not ask again before.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
@@ -74,8 +75,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Gives the ticket back when the campaign is decided. If this node has won, it first commits an entry: this is the larger part
-    /// of the work.
+    /// Gives the ticket back when the campaign is decided. If this node has won, it first commits an entry:
+    /// this is the larger part of the work.
     pub(super) fn end_campaign(&mut self) {
         if self.kept.campaign.is_under_way() {
             let goes_on = match self.engine.role() {

@@ -1,5 +1,5 @@
-//! Carries out the engine's commands, in order within each lane. The appends and applies of a turn are submitted together
-//! at its end.
+//! Carries out the engine's commands, in order within each lane. The appends and applies of a turn are
+//! submitted together at its end.
 
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftTypeConfig};
 use openraft_engine::{Command, LogIdOptionExt, OwnPayload, SavedVote, Timestamp};
@@ -96,8 +96,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(accepted)
     }
 
-    /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or applied something,
-    /// and at the end of a turn, so that hooks see even a leadership shorter than a turn.
+    /// Reports a change of leadership to the hooks. Called after each call of the engine that ordered or
+    /// applied something, and at the end of a turn, so that hooks see even a leadership shorter than a turn.
     pub(super) fn tell_hooks(&mut self) {
         let leader_view = LeaderView::of(&self.engine);
         if leader_view != self.awake.leader_view {

@@ -1,7 +1,7 @@
 //! `Notices`: which followers hear of what, and when.
 //!
-//! At the end of a turn, a leader gives at most one [`Notice`] to the tasks of its followers. It carries the end of the log and the
-//! commit index, whatever its reason.
+//! At the end of a turn, a leader gives at most one [`Notice`] to the tasks of its followers. It carries the
+//! end of the log and the commit index, whatever its reason.
 //!
 //! | news | who | when | when, on a [busy](Load::Busy) node |
 //! |---|---|---|---|
@@ -11,9 +11,10 @@
 //! | a commit | all | with the next entries or heartbeat, else after 1 ms | the same, else after a heartbeat interval |
 //! | a commit, when a follower asks for a read index | all | in this turn | the same |
 //!
-//! The engine [knows which followers are spare](openraft_engine::Engine::replicates_to_all). It leaves none out if writes are few, and
-//! includes them after 5 ms if a needed one stalls. After the notice, only the window and the pauses after failures of a follower's
-//! [`Sender`](openraft_engine::Sender) delay a message, and its gap of 1 ms between heartbeats.
+//! The engine [knows which followers are spare](openraft_engine::Engine::replicates_to_all). It leaves none
+//! out if writes are few, and includes them after 5 ms if a needed one stalls. After the notice, only the
+//! window and the pauses after failures of a follower's [`Sender`](openraft_engine::Sender) delay a message,
+//! and its gap of 1 ms between heartbeats.
 
 use std::time::Duration;
 
@@ -143,8 +144,8 @@ impl Notices {
         Some(Notice { reason, position: std::mem::take(&mut self.position), spare_lag })
     }
 
-    /// If writes are spread over many groups, each is a batch of its own, and its notice costs nearly as much as its append. So a busy
-    /// node leaves it to the regular heartbeat. Only stale reads can see this.
+    /// If writes are spread over many groups, each is a batch of its own, and its notice costs nearly as much
+    /// as its append. So a busy node leaves it to the regular heartbeat. Only stale reads can see this.
     fn commit_delay(&self, load: Load) -> Duration {
         match load {
             Load::Normal => COMMIT_TOLD_WITHIN,

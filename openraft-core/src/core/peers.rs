@@ -200,8 +200,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         network
     }
 
-    /// Tells the target of a transfer to campaign. Its answer is only logged: the engine waits for the target's vote
-    /// request, or for the deadline of the transfer.
+    /// Tells the target of a transfer to campaign. Its answer is only logged: the engine waits for the
+    /// target's vote request, or for the deadline of the transfer.
     pub(super) fn send_timeout_now(
         &mut self,
         to: C::NodeId,

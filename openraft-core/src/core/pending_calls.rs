@@ -1,7 +1,9 @@
-//! `PendingCalls`: the calls that wait for the engine's answer. Each is found by the token that the engine got.
+//! `PendingCalls`: the calls that wait for the engine's answer. Each is found by the token that the engine
+//! got.
 
-/// A table whose slots are used again, because every message from a peer is a call. A token contains the number of the
-/// slot, and the low half of the call's serial number. So an answer that comes after its call was removed finds no other call.
+/// A table whose slots are used again, because every message from a peer is a call. A token contains the
+/// number of the slot, and the low half of the call's serial number. So an answer that comes after its call
+/// was removed finds no other call.
 pub(super) struct PendingCalls<T> {
     /// Each call with its token.
     slots: Vec<Option<(u64, T)>>,

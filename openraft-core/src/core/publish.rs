@@ -15,8 +15,8 @@ use crate::observe::metrics::{Updated, set};
 use crate::observe::role_log;
 use crate::{Fatal, RaftMetrics};
 
-/// After a pause, this many further turns publish their metrics at once. They are enough for a single write or
-/// heartbeat, for which a timer would cost more.
+/// After a pause, this many further turns publish their metrics at once. They are enough for a single write
+/// or heartbeat, for which a timer would cost more.
 const SAVED_INTERVALS: u32 = 7;
 
 /// The metrics whose changes are logged.
@@ -41,8 +41,9 @@ fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Publishes the metrics that have changed. A new leader or membership is published at once. The other metrics are
-    /// published at intervals, because a busy core in memory would otherwise spend much of its time on them.
+    /// Publishes the metrics that have changed. A new leader or membership is published at once. The other
+    /// metrics are published at intervals, because a busy core in memory would otherwise spend much of its
+    /// time on them.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
         let urgent = UrgentMetrics::of(&self.engine, self.awake.leader_view);
         let interval = Duration::from_millis(self.config.metrics_interval_ms);
@@ -70,7 +71,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let updated = self.update_metrics(metrics);
             announce(Announced { state, current_leader, misfit }, metrics);
             revised |= updated.revised;
-            // The handle has a receiver that never waits. If it is the only one, the new values are stored and nobody is woken.
+            // The handle has a receiver that never waits. If it is the only one, the new values are stored
+            // and nobody is woken.
             (updated.changed || membership_changed) && (event || self.metrics.receiver_count() > 1)
         });
         if membership_changed {

@@ -1,5 +1,5 @@
-//! Linearizable reads: those of a turn share one position; on a node that does not lead they share a question to the
-//! leader.
+//! Linearizable reads: those of a turn share one position; on a node that does not lead they share a question
+//! to the leader.
 
 use openraft_adapters::{NetworkError, RaftTypeConfig};
 use openraft_engine::{ReadIndexReply, ReadIndexRequest, ReadRefused, Timestamp};
@@ -8,9 +8,9 @@ use super::RaftCore;
 use crate::Fatal;
 use crate::inbox::message::{RaftMsg, ReadFailure};
 
-/// Reads on a follower (thesis 6.4). The follower asks the leader for a read index, with one question at a time. The
-/// answer serves all reads that came before the question was sent. Later reads wait for the next question, because the
-/// answer may be older than they are.
+/// Reads on a follower (thesis 6.4). The follower asks the leader for a read index, with one question at a
+/// time. The answer serves all reads that came before the question was sent. Later reads wait for the next
+/// question, because the answer may be older than they are.
 #[derive(Debug)]
 pub(super) struct FollowerReads<NID> {
     /// Reads that no question has been sent for.
@@ -43,8 +43,8 @@ impl<NID> FollowerReads<NID> {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Asks for one position for all reads of this turn, or the leader for its read index; those that the lease serves
-    /// need neither.
+    /// Asks for one position for all reads of this turn, or the leader for its read index; those that the
+    /// lease serves need neither.
     pub(super) fn handle_reads(&mut self, now: Timestamp) -> Result<(), Fatal> {
         if self.turn.reads.is_empty()
             && self.turn.lease_reads.is_empty()
@@ -75,8 +75,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.follower_reads.waiting.push(token);
     }
 
-    /// Sends the next question, if reads wait for it and none is under way. Returns the reads that need none, because
-    /// this node leads.
+    /// Sends the next question, if reads wait for it and none is under way. Returns the reads that need none,
+    /// because this node leads.
     fn ask_leader(&mut self) -> Vec<u64> {
         let leader = self.engine.leader();
         let reads = &mut self.awake.follower_reads;
@@ -102,7 +102,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Vec::new()
     }
 
-    /// Asks the leader. The time limit is an election timeout: a leader that takes longer is probably being replaced.
+    /// Asks the leader. The time limit is an election timeout: a leader that takes longer is probably being
+    /// replaced.
     fn send_read_index(&mut self, leader: C::NodeId, node: &C::Node, tokens: Vec<u64>) {
         let number = self.kept.serial.draw();
         self.awake.follower_reads.asked = Some(Asked { number, leader, tokens });

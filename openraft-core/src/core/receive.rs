@@ -32,8 +32,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
                 self.awake.spans.applied(log_id.index + 1);
                 self.engine.handle_applied(now, log_id);
-                // The hooks must learn when the leader has applied its first entry, although the engine orders nothing
-                // then.
+                // The hooks must learn when the leader has applied its first entry, although the engine
+                // orders nothing then.
                 self.tell_hooks();
             }
             Notification::StateHashed { own } => {
@@ -192,10 +192,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only the leader's
-    /// next entries can commit or replace them, and there is no room for those. So the flushed entries no longer count in
-    /// the budget; if they are applied later, they are read from the log store. This is not needed while the disk or the
-    /// state machine has work, because its end frees memory.
+    /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only
+    /// the leader's next entries can commit or replace them, and there is no room for those. So the flushed
+    /// entries no longer count in the budget; if they are applied later, they are read from the log store.
+    /// This is not needed while the disk or the state machine has work, because its end frees memory.
     fn make_room(&self) {
         let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
         if let Some(flushed) = self.engine.flushed().filter(|_| undecided) {
@@ -227,7 +227,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Logs that two state machines differ. The node continues: only the author of the application can tell which is right.
+    /// Logs that two state machines differ. The node continues: only the author of the application can tell
+    /// which is right.
     fn log_hash_mismatch(&self, mismatch: Option<StateHashMismatch<C>>) {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(

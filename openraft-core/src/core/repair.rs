@@ -1,9 +1,9 @@
 //! Repairs damaged entries of the log with those of other members.
 //!
-//! The log store knows which entries are damaged once a read has met them. The core asks one member after the other for
-//! them, the leader first, and stores them again. Two entries with the same log id are equal, so any member will do, and no
-//! leader is needed. Until then the node stays up: the state machine waits before the first damaged entry, and the engine
-//! neither campaigns nor acknowledges anything from there on.
+//! The log store knows which entries are damaged once a read has met them. The core asks one member after the
+//! other for them, the leader first, and stores them again. Two entries with the same log id are equal, so
+//! any member will do, and no leader is needed. Until then the node stays up: the state machine waits before
+//! the first damaged entry, and the engine neither campaigns nor acknowledges anything from there on.
 //!
 //! If no member sends the entry, a snapshot takes its place:
 //!
@@ -175,13 +175,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(())
     }
 
-    /// Tells the engine where the log is damaged, until it purges no more. Returns the first damaged entries that remain.
+    /// Tells the engine where the log is damaged, until it purges no more. Returns the first damaged entries
+    /// that remain.
     fn report_damage(&mut self, now: Timestamp) -> Result<Option<Range<u64>>, Fatal> {
         loop {
             let log = self.engine.purged().next_index()..self.engine.last_log_id().next_index();
             let inside = self.log.damaged().into_iter().map(|d| d.start.max(log.start)..d.end.min(log.end));
             let damaged = inside.into_iter().find(|damaged| !damaged.is_empty());
-            // Of the entries that the snapshot covers, name the last one, so that one purge removes all of them.
+            // Of the entries that the snapshot covers, name the last one, so that one purge removes all of
+            // them.
             let covered = self.engine.snapshot().min(self.engine.applied()).next_index();
             let named = damaged.as_ref().map(|d| d.end.min(covered).saturating_sub(1).max(d.start));
             if self.engine.damaged() == named {
@@ -192,7 +194,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// If the entry for which the state machine waits is repaired, orders the remaining entries to be applied.
+    /// If the entry for which the state machine waits is repaired, orders the remaining entries to be
+    /// applied.
     fn resume_applying(&mut self) {
         let repair = &mut self.awake.repair;
         let Some(next) = repair.stopped_at else { return };
@@ -274,8 +277,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one. Several such members take
-    /// turns, because the snapshot of one may be damaged too.
+    /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one. Several
+    /// such members take turns, because the snapshot of one may be damaged too.
     fn fetch_snapshot(&mut self, first: u64) {
         let repair = &mut self.awake.repair;
         let purged: Vec<_> =
@@ -334,8 +337,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         repair.step = Step::None;
     }
 
-    /// The first of these entries, as long as the log store has the same ones. They may have been purged or replaced since they
-    /// were asked for.
+    /// The first of these entries, as long as the log store has the same ones. They may have been purged or
+    /// replaced since they were asked for.
     fn own(&self, entries: EntryRange<C>) -> EntryRange<C> {
         let Some(first) = entries.first_index() else { return entries };
         let same = entries.iter().zip(first..).take_while(|(entry, index)| {

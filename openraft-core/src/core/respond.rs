@@ -75,8 +75,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         ForwardToLeader::of(&self.engine.membership().membership, leader)
     }
 
-    /// This node no longer leads, and the next leader decides about the writes from index `since` on. They wait for this as
-    /// long as an election may take.
+    /// This node no longer leads, and the next leader decides about the writes from index `since` on. They
+    /// wait for this as long as an election may take.
     pub(super) fn abandon_writes(&mut self, since: u64, now: Timestamp) {
         let deadline = now + self.config.election_timeout_max();
         if self.kept.pending.limit_from(since, deadline) {
@@ -84,8 +84,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Answers writes and reads whose deadline has passed. It checks all that wait, but only when the earliest deadline
-    /// has passed. This costs less than a timer for each call.
+    /// Answers writes and reads whose deadline has passed. It checks all that wait, but only when the
+    /// earliest deadline has passed. This costs less than a timer for each call.
     pub(super) fn expire(&mut self, now: Timestamp) {
         if !self.awake.timers.is_due(Timer::Calls, now) {
             return;

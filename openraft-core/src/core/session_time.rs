@@ -5,12 +5,12 @@ use std::time::Duration;
 use openraft_adapters::ClientSession;
 use openraft_engine::Timestamp;
 
-/// How often a leader tells the state machines how much time has passed, if clients write in sessions. This is how exactly
-/// they know when a session expires.
+/// How often a leader tells the state machines how much time has passed, if clients write in sessions. This
+/// is how exactly they know when a session expires.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// Every leader counts only from its first write in a session on. So the state machines never count more time than has passed,
-/// whatever the clocks of the nodes say.
+/// Every leader counts only from its first write in a session on. So the state machines never count more time
+/// than has passed, whatever the clocks of the nodes say.
 #[derive(Default)]
 pub(super) struct SessionTime {
     /// The term in which this node has counted last; 0, in which nobody leads, if it never has.
@@ -19,7 +19,8 @@ pub(super) struct SessionTime {
 }
 
 impl SessionTime {
-    /// Called before each write in a session. Returns what tells the state machines how much time has passed, if that is due.
+    /// Called before each write in a session. Returns what tells the state machines how much time has passed,
+    /// if that is due.
     pub(super) fn take_due(&mut self, term: u64, now: Timestamp) -> Option<ClientSession> {
         let passed = (term == self.term).then(|| now.since(self.since));
         if passed.is_some_and(|passed| passed < TOLD_EVERY) {

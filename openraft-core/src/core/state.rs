@@ -1,5 +1,5 @@
-//! What the core remembers beside its engine, sorted by how long it lasts: for a [`Turn`], while it is [`Awake`], or
-//! [`Kept`] until it ends.
+//! What the core remembers beside its engine, sorted by how long it lasts: for a [`Turn`], while it is
+//! [`Awake`], or [`Kept`] until it ends.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ pub(crate) struct Turn<C: RaftTypeConfig> {
     pub(super) append: Option<(u64, EntryRange<C>)>,
     /// The entries to apply that are not submitted yet: the first index and the last log id.
     pub(super) apply: Option<(u64, LogIdOf<C>)>,
-    /// Whether this turn takes no further messages, because a vote, a truncation or the installation of a snapshot was
-    /// submitted.
+    /// Whether this turn takes no further messages, because a vote, a truncation or the installation of a
+    /// snapshot was submitted.
     pub(super) is_over: bool,
 }
 
@@ -67,7 +67,8 @@ impl<C: RaftTypeConfig> Turn<C> {
     }
 }
 
-/// What the core has only while it has a task. It is dropped when the core falls asleep, and made anew when it wakes.
+/// What the core has only while it has a task. It is dropped when the core falls asleep, and made anew when
+/// it wakes.
 pub(crate) struct Awake<C: RaftTypeConfig> {
     /// What was taken from the inbox and is not handled yet.
     pub(super) taken: Queues<C>,
@@ -111,7 +112,8 @@ impl<C: RaftTypeConfig> Awake<C> {
         }
     }
 
-    /// Whether nothing is lost if this is dropped. The pattern has no `..`, so that a new field must be considered here.
+    /// Whether nothing is lost if this is dropped. The pattern has no `..`, so that a new field must be
+    /// considered here.
     pub(super) fn is_done(&self) -> bool {
         let Self {
             taken,
@@ -140,7 +142,8 @@ impl<C: RaftTypeConfig> Awake<C> {
     }
 }
 
-/// What the core remembers also while it sleeps. A node may have thousands of sleeping cores, so this must stay small.
+/// What the core remembers also while it sleeps. A node may have thousands of sleeping cores, so this must
+/// stay small.
 pub(crate) struct Kept<C: RaftTypeConfig> {
     pub(super) serial: Serial,
     /// Proposed writes that wait to be applied.
@@ -180,7 +183,8 @@ impl<C: RaftTypeConfig> Kept<C> {
     }
 }
 
-/// Numbers the calls that the core takes and the questions that it asks. So a late answer never matches a later one.
+/// Numbers the calls that the core takes and the questions that it asks. So a late answer never matches a
+/// later one.
 #[derive(Default)]
 pub(super) struct Serial(u64);
 

@@ -46,7 +46,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.host.as_ref().map_or(Load::Normal, |host| host.heartbeat_limit.load(now))
     }
 
-    /// Lets the engine do what is due. Its regular heartbeats count in the node's load; those for reads do not.
+    /// Lets the engine do what is due. Its regular heartbeats count in the node's load; those for reads do
+    /// not.
     fn handle_deadline(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
         let had_heartbeat = self.awake.notices.has_heartbeat();
         if self.host.is_some() && self.engine.is_leader() {
@@ -65,7 +66,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.awake.timers.get(Timer::Stop).is_some()
     }
 
-    /// Ends a node that is shutting down, as soon as no write and no transfer is under way, or at its deadline.
+    /// Ends a node that is shutting down, as soon as no write and no transfer is under way, or at its
+    /// deadline.
     fn stop_if_drained(&mut self, now: Timestamp) -> Result<(), Fatal> {
         if !self.is_stopping() {
             return Ok(());

@@ -6,8 +6,9 @@
 //! 2. Something arrives in its inbox, except for a flush that a leader does not [await](RaftCore::awaited).
 //! 3. The earliest [`Timer`] is due.
 //!
-//! Until then its task waits. If its group is at rest and nothing is under way, it [sleeps](RaftCore::may_sleep) instead, without
-//! a task. Anything that arrives ends a sleep, and so does the earliest timer.
+//! Until then its task waits. If its group is at rest and nothing is under way, it
+//! [sleeps](RaftCore::may_sleep) instead, without a task. Anything that arrives ends a sleep, and so does the
+//! earliest timer.
 
 use std::future::poll_fn;
 use std::task::{Poll, ready};
@@ -27,8 +28,8 @@ const LONG_PAUSE: Duration = Duration::from_secs(10);
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
 /// The longest sleep, for a core without a deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
-/// How long a core keeps its task after a write. On a busy node, groups rest after a fifth of a second. To fall asleep and wake up
-/// between their writes would cost more than the writes.
+/// How long a core keeps its task after a write. On a busy node, groups rest after a fifth of a second. To
+/// fall asleep and wake up between their writes would cost more than the writes.
 const AWAKE_AFTER_WRITE: Duration = Duration::from_secs(1);
 
 /// A reason to begin a turn although nothing arrives.
@@ -36,7 +37,8 @@ const AWAKE_AFTER_WRITE: Duration = Duration::from_secs(1);
 pub(super) enum Timer {
     /// The engine has something to do, such as a heartbeat or an election.
     Engine,
-    /// The time limit of a write or read ends. This may be too early, because it is not moved when a call is answered.
+    /// The time limit of a write or read ends. This may be too early, because it is not moved when a call is
+    /// answered.
     Calls,
     /// Writes stop waiting for the batch before them.
     Batch,
@@ -169,8 +171,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         .await
     }
 
-    /// Sets the alarm to the earliest timer, and returns its deadline. Four timers are copied here from the values that compute
-    /// them. The core sets the others when their reason arises.
+    /// Sets the alarm to the earliest timer, and returns its deadline. Four timers are copied here from the
+    /// values that compute them. The core sets the others when their reason arises.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
         let (batch, awake) = (self.writes_wait_until(), &mut self.awake);
         awake.timers.set(Timer::Engine, self.engine.next_deadline());
@@ -183,8 +185,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Some(earliest)
     }
 
-    /// Decides whether a flush wakes the core. With a log on disk, a leader so saves one of the four turns of a write. It handles
-    /// the flush at the latest when its next heartbeat is due.
+    /// Decides whether a flush wakes the core. With a log on disk, a leader so saves one of the four turns of
+    /// a write. It handles the flush at the latest when its next heartbeat is due.
     fn awaited(&self) -> Awaited {
         // If writes are traced, the core must note the time of the flush at once.
         let flush = self.engine.awaits_flush() || self.awake.spans.any_is_open();
@@ -206,8 +208,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_none() {
             return;
         }
-        // A leader at rest tries each follower that does not answer, after the longest pause and for a whole timeout. Otherwise
-        // it would always sleep before a slow follower can answer.
+        // A leader at rest tries each follower that does not answer, after the longest pause and for a whole
+        // timeout. Otherwise it would always sleep before a slow follower can answer.
         let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
         let retried = std::mem::replace(&mut self.awake.waiter.was_retrying, retries);
         let (timers, pace) = (&mut self.awake.timers, &self.config.replication);
@@ -217,8 +219,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if retries && !retried {
             timers.set_if_later(Timer::StayAwake, now + pace.backoff_max + pace.rpc_timeout);
         }
-        // Only proposals count as writes. After a start, every group appends an entry of its new leader, and thousands of them must
-        // not be awake at once.
+        // Only proposals count as writes. After a start, every group appends an entry of its new leader, and
+        // thousands of them must not be awake at once.
         if let Some((_, entries)) = &self.turn.append
             && entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
             && Tuning::AwakeAfterWrite.is_on()

@@ -1,4 +1,5 @@
-//! Writes the first membership to the log of a node, and keeps the formation informed about later memberships.
+//! Writes the first membership to the log of a node, and keeps the formation informed about later
+//! memberships.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,9 @@ use super::Formation;
 use crate::{Fatal, InitializeError, Raft, RaftMetrics};
 
 impl<C: RaftTypeConfig> Formation<C> {
-    /// Writes the membership that [`form`](Self::form) returned to the node's empty log, like [`Raft::initialize`]. It
-    /// is no error if a leader, elected by the other nodes, has sent entries to this node before: all nodes have agreed
-    /// on one list.
+    /// Writes the membership that [`form`](Self::form) returned to the node's empty log, like
+    /// [`Raft::initialize`]. It is no error if a leader, elected by the other nodes, has sent entries to this
+    /// node before: all nodes have agreed on one list.
     ///
     /// # Errors
     /// Like [`Raft::initialize`], if the node then still belongs to no cluster.
@@ -38,8 +39,8 @@ impl<C: RaftTypeConfig> Formation<C> {
         self.set_formed(members);
     }
 
-    /// Calls [`set_formed_of`](Self::set_formed_of) whenever the membership changes, until the node ends. Returns why
-    /// it ended. Call this when the node is a member.
+    /// Calls [`set_formed_of`](Self::set_formed_of) whenever the membership changes, until the node ends.
+    /// Returns why it ended. Call this when the node is a member.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

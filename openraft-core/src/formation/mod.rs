@@ -1,16 +1,17 @@
-//! Forming a cluster: empty directories become one cluster exactly once, even if some are wiped or nodes restart
-//! meanwhile.
+//! Forming a cluster: empty directories become one cluster exactly once, even if some are wiped or nodes
+//! restart meanwhile.
 //!
-//! Every node is started with the same list of nodes. Each node asks every other one to record the id of its store. A
-//! record is durable and never changes: the first store that a node learns of for a peer, by asking it or by being
-//! asked, is the one that it records. The answer contains everything that the answering node has recorded. A node forms
-//! the cluster when every listed node has answered with a complete record, and all records are the same.
+//! Every node is started with the same list of nodes. Each node asks every other one to record the id of its
+//! store. A record is durable and never changes: the first store that a node learns of for a peer, by asking
+//! it or by being asked, is the one that it records. The answer contains everything that the answering node
+//! has recorded. A node forms the cluster when every listed node has answered with a complete record, and all
+//! records are the same.
 //!
-//! Two different memberships cannot form while one store that knew the first one still exists. Before the first node
-//! formed with that membership, each of its stores had recorded all of it, and a store never changes its records. A
-//! second membership would need an answer from the store that still exists, and that answer contains the first
-//! membership. A wiped node has a new store, which the others do not confirm, because they have recorded the old one.
-//! It waits until it is removed from the cluster and added again.
+//! Two different memberships cannot form while one store that knew the first one still exists. Before the
+//! first node formed with that membership, each of its stores had recorded all of it, and a store never
+//! changes its records. A second membership would need an answer from the store that still exists, and that
+//! answer contains the first membership. A wiped node has a new store, which the others do not confirm,
+//! because they have recorded the old one. It waits until it is removed from the cluster and added again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,8 +44,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Hashed before the name and the list, so that a hash made for another purpose never equals a cluster id.
 const CLUSTER_ID_DOMAIN: &[u8] = b"openraft cluster id, version 1";
 
-/// The id of the cluster with this name that is formed from this list. It is the same on every node, and different for
-/// every other name or list.
+/// The id of the cluster with this name that is formed from this list. It is the same on every node, and
+/// different for every other name or list.
 pub fn cluster_id<NID: NodeId, N: serde::Serialize>(name: &str, list: &BTreeMap<NID, N>) -> ClusterId {
     let named = postcard::to_stdvec(&(name, list)).expect("serde can write a name and a list of nodes");
     let hash = Sha256::new().chain_update(CLUSTER_ID_DOMAIN).chain_update(named).finalize();
@@ -52,8 +53,8 @@ pub fn cluster_id<NID: NodeId, N: serde::Serialize>(name: &str, list: &BTreeMap<
     ClusterId(u128::from_be_bytes(*first))
 }
 
-/// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits for is in
-/// [`FormationStatus`].
+/// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits
+/// for is in [`FormationStatus`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormError {
@@ -84,8 +85,8 @@ pub enum FormError {
 /// One node's part in forming a cluster: it asks the others ([`form`](Formation::form)) and answers them
 /// ([`FormationServer`]).
 ///
-/// It must answer before the node itself asks, and continue long after the node has formed the cluster, so that slower
-/// nodes can form it too.
+/// It must answer before the node itself asks, and continue long after the node has formed the cluster, so
+/// that slower nodes can form it too.
 pub struct Formation<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     list: BTreeMap<C::NodeId, C::Node>,
@@ -132,8 +133,8 @@ impl<C: RaftTypeConfig> Formation<C> {
 
     /// Sets the stores of the cluster's members. From then on, this node confirms only these stores.
     ///
-    /// If the log contains a membership, call this before the node answers any other node. [`form`](Self::form) calls
-    /// it itself. Call it again when the membership changes.
+    /// If the log contains a membership, call this before the node answers any other node.
+    /// [`form`](Self::form) calls it itself. Call it again when the membership changes.
     pub fn set_formed(&self, members: BTreeMap<C::NodeId, StoreId>) {
         self.state.lock().formed = Some(members);
         self.status.send_modify(|status| status.formed = true);
@@ -149,13 +150,13 @@ impl<C: RaftTypeConfig> Formation<C> {
         self.status.subscribe()
     }
 
-    /// Forms the cluster: waits until all listed nodes agree, records the cluster id durably, and returns the initial
-    /// membership. It is the same on every node. The caller must write it to the empty log; see
+    /// Forms the cluster: waits until all listed nodes agree, records the cluster id durably, and returns the
+    /// initial membership. It is the same on every node. The caller must write it to the empty log; see
     /// [`initialize`](Self::initialize).
     ///
-    /// Call this whenever the log is empty, even if a cluster id is recorded: the node may have crashed between
-    /// recording the id and writing the log. This may take any time, and never returns if a directory was wiped.
-    /// [`status`](Self::status) says what the node waits for.
+    /// Call this whenever the log is empty, even if a cluster id is recorded: the node may have crashed
+    /// between recording the id and writing the log. This may take any time, and never returns if a directory
+    /// was wiped. [`status`](Self::status) says what the node waits for.
     ///
     /// # Errors
     /// See [`FormError`].
@@ -175,8 +176,8 @@ impl<C: RaftTypeConfig> Formation<C> {
             let asked =
                 open.map(|(id, node)| async { (*id, self.ask(me, *id, node, network, env).await) }.boxed());
             let answers = join_all(asked).await;
-            // Compare only after all answers were taken: one answer may complete the record with which another one is
-            // compared.
+            // Compare only after all answers were taken: one answer may complete the record with which
+            // another one is compared.
             for (id, answer) in answers {
                 let verdict = answer?.and_then(|known| self.compare(&known));
                 self.publish(id, &verdict);
@@ -209,7 +210,8 @@ impl<C: RaftTypeConfig> Formation<C> {
         }
     }
 
-    /// Asks a peer and records its store. The inner result is what the peer has recorded, or the reason to wait.
+    /// Asks a peer and records its store. The inner result is what the peer has recorded, or the reason to
+    /// wait.
     async fn ask(
         &self,
         me: ReplicaOf<C>,
@@ -319,7 +321,8 @@ impl<C: RaftTypeConfig> Formation<C> {
     fn objection(&self, me: &Identity<C::NodeId>, request: &FormRequest<C::NodeId>) -> Option<String> {
         let FormRequest { from, to, cluster_name, cluster_id } = request;
         let node_id = me.replica.node_id;
-        // When a cluster id is recorded, only this id counts: the node may since have been started with another list.
+        // When a cluster id is recorded, only this id counts: the node may since have been started with
+        // another list.
         let wanted = me.cluster_id.unwrap_or(self.cluster_id);
         if *cluster_name != me.cluster_name {
             return Some(format!(

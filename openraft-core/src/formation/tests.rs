@@ -1,4 +1,5 @@
-//! Forming a cluster on virtual time. Disks survive a restart, directories are wiped, and the network loses messages.
+//! Forming a cluster on virtual time. Disks survive a restart, directories are wiped, and the network loses
+//! messages.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -411,8 +412,8 @@ fn a_cluster_id_depends_on_the_name_and_on_every_node_of_the_list() {
     assert_eq!(id.to_string(), "5247b1b732e2e201d26e532da1466ea0");
 }
 
-/// Runs one world with lost messages, cut links, restarts and wiped directories (except node 1's). In the end it
-/// repairs everything.
+/// Runs one world with lost messages, cut links, restarts and wiped directories (except node 1's). In the end
+/// it repairs everything.
 async fn bad_day(seed: u64, wipes: bool) -> World {
     let mut world = World::new(Some(seed));
     world.wires.cut_at_random();

@@ -18,25 +18,27 @@ type ChangeCaller<C> = oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<<C as Ra
 type ChangeResult<C> = Result<LogIdOf<C>, ChangeMembershipError<C>>;
 
 impl<C: RaftTypeConfig> Raft<C> {
-    /// Changes the membership, from any set of voters to any other. During the change the membership is joint (thesis
-    /// 4.3). When this returns, the final membership is committed. Returns the log id of the entry that contains it.
-    /// That membership may exclude this node. If the change would change nothing, nothing is written; it then returns
-    /// `Ok` as soon as a quorum has confirmed that this node still leads.
+    /// Changes the membership, from any set of voters to any other. During the change the membership is joint
+    /// (thesis 4.3). When this returns, the final membership is committed. Returns the log id of the entry
+    /// that contains it. That membership may exclude this node. If the change would change nothing, nothing
+    /// is written; it then returns `Ok` as soon as a quorum has confirmed that this node still leads.
     ///
-    /// A change of voters does not stop the service: a majority of the present voters and a majority of the new voters
-    /// must first answer the leader within `election_timeout_min_ms`. Otherwise the change is refused with
-    /// [`ChangeRefused::VotersSilent`]. If the leader gets no answer from a majority of the present voters, it steps
-    /// down, and the error is that this node does not lead.
+    /// A change of voters does not stop the service: a majority of the present voters and a majority of the
+    /// new voters must first answer the leader within `election_timeout_min_ms`. Otherwise the change is
+    /// refused with [`ChangeRefused::VotersSilent`]. If the leader gets no answer from a majority of the
+    /// present voters, it steps down, and the error is that this node does not lead.
     ///
-    /// New voters must be learners that have caught up. To add a node, call [`add_learner`](Self::add_learner) with
-    /// `promote`: the node then becomes a voter as soon as it has caught up.
+    /// New voters must be learners that have caught up. To add a node, call
+    /// [`add_learner`](Self::add_learner) with `promote`: the node then becomes a voter as soon as it has
+    /// caught up.
     ///
     /// # Errors
-    /// See [`ChangeMembershipError`]. Unless leadership was lost or the node has stopped, no change was begun.
+    /// See [`ChangeMembershipError`]. Unless leadership was lost or the node has stopped, no change was
+    /// begun.
     ///
     /// # Cancellation
-    /// If the future is dropped, a change that has begun continues. If this node loses its leadership, the next leader
-    /// completes it.
+    /// If the future is dropped, a change that has begun continues. If this node loses its leadership, the
+    /// next leader completes it.
     pub async fn change_membership(
         &self,
         change: MembershipChange<C::NodeId, C::Node>,
@@ -44,8 +46,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change_membership_if(change, Vec::new()).await
     }
 
-    /// Like [`change_membership`](Self::change_membership), but only if all preconditions are met. They can name the
-    /// entry with the present membership, the last entry of the log, or the leader. This allows compare-and-set.
+    /// Like [`change_membership`](Self::change_membership), but only if all preconditions are met. They can
+    /// name the entry with the present membership, the last entry of the log, or the leader. This allows
+    /// compare-and-set.
     ///
     /// # Errors
     /// Like [`change_membership`](Self::change_membership). Also if a precondition is not met.
@@ -57,12 +60,12 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change_voters(change, preconditions, VoterCheck::Required).await
     }
 
-    /// Like [`change_membership_if`](Self::change_membership_if), but the voters are not asked for an answer before the
-    /// change begins.
+    /// Like [`change_membership_if`](Self::change_membership_if), but the voters are not asked for an answer
+    /// before the change begins.
     ///
-    /// The change needs the same majorities as any other. If the new voters have no running majority, **the cluster
-    /// accepts no writes and no further changes** until enough of them are started. Use this only if you know that they
-    /// will be started.
+    /// The change needs the same majorities as any other. If the new voters have no running majority, **the
+    /// cluster accepts no writes and no further changes** until enough of them are started. Use this only if
+    /// you know that they will be started.
     ///
     /// # Errors
     /// Like [`change_membership_if`](Self::change_membership_if), but never [`ChangeRefused::VotersSilent`].
@@ -92,14 +95,14 @@ impl<C: RaftTypeConfig> Raft<C> {
         .await
     }
 
-    /// Raises the version of the cluster, which tells newer releases what all members understand. With `None`, raises
-    /// it to the newest version that this program and all members know. When this returns, the entry with the new
-    /// version is committed. From then on, no member can return to a release that does not know this version. If the
-    /// cluster already has the version, nothing is written.
+    /// Raises the version of the cluster, which tells newer releases what all members understand. With
+    /// `None`, raises it to the newest version that this program and all members know. When this returns, the
+    /// entry with the new version is committed. From then on, no member can return to a release that does not
+    /// know this version. If the cluster already has the version, nothing is written.
     ///
     /// # Errors
-    /// Like [`change_membership`](Self::change_membership). Also if a member does not answer or does not know the
-    /// version.
+    /// Like [`change_membership`](Self::change_membership). Also if a member does not answer or does not know
+    /// the version.
     ///
     /// # Cancellation
     /// Like [`change_membership`](Self::change_membership).
@@ -110,9 +113,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change(&|tx| RaftMsg::RaiseVersion { to, tx }).await
     }
 
-    /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the cluster formed, that
-    /// all its nodes know the version `to`. So those need not answer now. Members that have joined since must. With
-    /// `requires_token`, the same entry [requires the token](Self::set_token_required).
+    /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the
+    /// cluster formed, that all its nodes know the version `to`. So those need not answer now. Members that
+    /// have joined since must. With `requires_token`, the same entry [requires the
+    /// token](Self::set_token_required).
     ///
     /// # Errors
     /// Like [`raise_version`](Self::raise_version).
@@ -127,8 +131,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change(&|tx| RaftMsg::RaiseAgreedVersion { to, requires_token, tx }).await
     }
 
-    /// Commits whether nodes demand the cluster's token from each other. The caller makes sure that all members have it, and the
-    /// server of each node acts on [`requires_token`](Self::requires_token). `openraft-node` does both.
+    /// Commits whether nodes demand the cluster's token from each other. The caller makes sure that all
+    /// members have it, and the server of each node acts on [`requires_token`](Self::requires_token).
+    /// `openraft-node` does both.
     ///
     /// # Errors
     /// Like [`change_membership_if`](Self::change_membership_if). Also if the cluster's version is before
@@ -145,14 +150,15 @@ impl<C: RaftTypeConfig> Raft<C> {
             .await
     }
 
-    /// Whether this node knows of a committed entry by which it must demand the token from other nodes. It knows what its store
-    /// has as soon as it has started. A change wakes [`wait_for_event`](Self::wait_for_event).
+    /// Whether this node knows of a committed entry by which it must demand the token from other nodes. It
+    /// knows what its store has as soon as it has started. A change wakes
+    /// [`wait_for_event`](Self::wait_for_event).
     pub fn requires_token(&self) -> bool {
         self.shared.requires_token.load(Ordering::Acquire)
     }
 
-    /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept changes, and
-    /// sends it again.
+    /// Sends a change to the core. If the leadership has just begun, waits until the leader can accept
+    /// changes, and sends it again.
     async fn change(&self, message: &(dyn Fn(ChangeCaller<C>) -> RaftMsg<C> + Sync)) -> ChangeResult<C> {
         loop {
             let (tx, rx) = oneshot::channel();
@@ -167,14 +173,14 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Adds the node `id`, which runs on the store `store_id`, as a learner: it receives the log but has no vote. With
-    /// `promote`, it becomes a voter as soon as it has caught up. When this returns, the entry that adds it is
-    /// committed. Calling it again with the same arguments returns `Ok`. Calling it with another `node` changes the
-    /// node's address.
+    /// Adds the node `id`, which runs on the store `store_id`, as a learner: it receives the log but has no
+    /// vote. With `promote`, it becomes a voter as soon as it has caught up. When this returns, the entry
+    /// that adds it is committed. Calling it again with the same arguments returns `Ok`. Calling it with
+    /// another `node` changes the node's address.
     ///
     /// # Errors
-    /// Like [`change_membership`](Self::change_membership). If the node is already a member on another store, remove it
-    /// first.
+    /// Like [`change_membership`](Self::change_membership). If the node is already a member on another store,
+    /// remove it first.
     pub async fn add_learner(
         &self,
         id: C::NodeId,
@@ -186,8 +192,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.change_membership(MembershipChange::AddLearners(BTreeMap::from([(id, new)]))).await
     }
 
-    /// Waits until the first entry of this leadership is committed, because the leader accepts no changes before. This
-    /// takes one round of messages. Also returns when this node no longer leads.
+    /// Waits until the first entry of this leadership is committed, because the leader accepts no changes
+    /// before. This takes one round of messages. Also returns when this node no longer leads.
     async fn wait_until_leader_is_ready(&self) -> Result<(), ChangeMembershipError<C>> {
         let ready = self.metrics_when(|metrics| {
             let leads = metrics.current_leader == Some(metrics.id);

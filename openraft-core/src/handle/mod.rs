@@ -1,7 +1,7 @@
 //! `Raft`: the handle through which an application uses its node.
 //!
-//! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on request, and `server`
-//! takes the calls of peers.
+//! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on
+//! request, and `server` takes the calls of peers.
 
 mod membership;
 mod server;
@@ -53,9 +53,9 @@ pub struct RaftParts<C: RaftTypeConfig> {
     pub state_machine: Box<dyn RaftStateMachine<C>>,
 }
 
-/// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and does not wait
-/// for unfinished calls. A network server that was given the node as a `RaftServer` has a handle too: stop that server
-/// as well, or call [`shutdown`](Raft::shutdown).
+/// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and
+/// does not wait for unfinished calls. A network server that was given the node as a `RaftServer` has a
+/// handle too: stop that server as well, or call [`shutdown`](Raft::shutdown).
 pub struct Raft<C: RaftTypeConfig> {
     pub(crate) shared: Arc<HandleState<C>>,
 }
@@ -118,15 +118,17 @@ impl<C: RaftTypeConfig> Raft<C> {
         !self.shared.metrics.borrow().membership.membership.is_empty()
     }
 
-    /// Forms a cluster: writes the initial membership, in which every listed node is a voter, into the empty log. Call
-    /// it on every node of the list, with the same list. When it returns, the membership is durable on this node. It
-    /// returns `Ok` again for the same list, as long as the membership has not changed since.
+    /// Forms a cluster: writes the initial membership, in which every listed node is a voter, into the empty
+    /// log. Call it on every node of the list, with the same list. When it returns, the membership is durable
+    /// on this node. It returns `Ok` again for the same list, as long as the membership has not changed
+    /// since.
     ///
     /// Nodes that are given different lists form different clusters. If directories may have been wiped, use
     /// [`formation`](crate::formation), which prevents this.
     ///
     /// # Errors
-    /// If the log already has entries and another membership, or if the list does not contain this node on its store.
+    /// If the log already has entries and another membership, or if the list does not contain this node on
+    /// its store.
     ///
     /// # Cancellation
     /// If the future is dropped, the call still takes effect.
@@ -140,8 +142,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         answer.map_err(InitializeError::Refused)
     }
 
-    /// Writes `data`. When it returns, the entry is durable on a quorum and applied on this node. The time limit is
-    /// `write_timeout_ms`.
+    /// Writes `data`. When it returns, the entry is durable on a quorum and applied on this node. The time
+    /// limit is `write_timeout_ms`.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether the write was certainly not proposed, or has an unknown outcome.
@@ -167,16 +169,17 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Writes all `proposals`, one directly after the other in the log. When it returns, all are durable on a quorum
-    /// and applied on this node. The replies have the same order. One such call costs less than many calls of
-    /// [`client_write`](Raft::client_write). The time limit for all is `write_timeout_ms`.
+    /// Writes all `proposals`, one directly after the other in the log. When it returns, all are durable on a
+    /// quorum and applied on this node. The replies have the same order. One such call costs less than many
+    /// calls of [`client_write`](Raft::client_write). The time limit for all is `write_timeout_ms`.
     ///
-    /// Either all of them are proposed or none. Together they may weigh as much as a single proposal. They are not a
-    /// transaction: if this node loses its leadership meanwhile, the first ones may take effect without the others.
+    /// Either all of them are proposed or none. Together they may weigh as much as a single proposal. They
+    /// are not a transaction: if this node loses its leadership meanwhile, the first ones may take effect
+    /// without the others.
     ///
     /// # Errors
-    /// Like [`client_write`](Raft::client_write). If the outcome of one proposal is unknown, the error for all is
-    /// [`WriteError::OutcomeUnknown`].
+    /// Like [`client_write`](Raft::client_write). If the outcome of one proposal is unknown, the error for
+    /// all is [`WriteError::OutcomeUnknown`].
     ///
     /// # Cancellation
     /// If the future is dropped, the writes may still take effect.
@@ -192,13 +195,14 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Opens the client session `client_id`, in which a write takes effect once even if the client repeats it: see
-    /// [`client_write_in_session`](Raft::client_write_in_session). Draw the id at random, and a new one for each call. Returns
-    /// the entry that opens the session. A session expires an hour after its last write.
+    /// Opens the client session `client_id`, in which a write takes effect once even if the client repeats
+    /// it: see [`client_write_in_session`](Raft::client_write_in_session). Draw the id at random, and a new
+    /// one for each call. Returns the entry that opens the session. A session expires an hour after its last
+    /// write.
     ///
     /// # Errors
-    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps no sessions or the
-    /// cluster has a [version](openraft_engine::ClusterVersion::SESSIONS) that knows none.
+    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps
+    /// no sessions or the cluster has a [version](openraft_engine::ClusterVersion::SESSIONS) that knows none.
     ///
     /// # Cancellation
     /// If the future is dropped, the session may still be opened.
@@ -213,15 +217,16 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
-    /// Like [`client_write_within`](Raft::client_write_within), in a client session. If the outcome is unknown, write the same
-    /// proposal again with the same number, on any node: it takes effect once, and the reply is that of the first time.
+    /// Like [`client_write_within`](Raft::client_write_within), in a client session. If the outcome is
+    /// unknown, write the same proposal again with the same number, on any node: it takes effect once, and
+    /// the reply is that of the first time.
     ///
-    /// The writes of a session must have ascending numbers from 1 on. Only the last one can be repeated. So a session is for one
-    /// write at a time; for more, open more sessions.
+    /// The writes of a session must have ascending numbers from 1 on. Only the last one can be repeated. So a
+    /// session is for one write at a time; for more, open more sessions.
     ///
     /// # Errors
-    /// Like [`open_client_session`](Raft::open_client_session), and [`WriteError::Session`] if the write was not executed
-    /// because of the session.
+    /// Like [`open_client_session`](Raft::open_client_session), and [`WriteError::Session`] if the write was
+    /// not executed because of the session.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect until the next one of the session does.
@@ -267,9 +272,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Reserves `bytes` of the memory budget for a proposal that is still being received. This keeps large proposals
-    /// that arrive together from using more memory than allowed. Drop the reservation just before the write, because
-    /// the write reserves its own.
+    /// Reserves `bytes` of the memory budget for a proposal that is still being received. This keeps large
+    /// proposals that arrive together from using more memory than allowed. Drop the reservation just before
+    /// the write, because the write reserves its own.
     ///
     /// # Errors
     /// [`WriteError::Overloaded`] if the budget has too little room now.
@@ -283,8 +288,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Reserves the proposals' bytes in the budget and puts them into the core's inbox. If this fails, nothing was
-    /// proposed.
+    /// Reserves the proposals' bytes in the budget and puts them into the core's inbox. If this fails,
+    /// nothing was proposed.
     fn propose(
         &self,
         proposals: Proposals<C>,
@@ -304,13 +309,13 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.send(RaftMsg::ClientWriteRequest(write)).map_err(WriteError::Fatal)
     }
 
-    /// Makes sure that a read of the local state machine is linearizable. When it returns, this node has applied
-    /// everything that was committed when the call was made. Returns the log id up to which this is certain. The time
-    /// limit is `read_timeout_ms`.
+    /// Makes sure that a read of the local state machine is linearizable. When it returns, this node has
+    /// applied everything that was committed when the call was made. Returns the log id up to which this is
+    /// certain. The time limit is `read_timeout_ms`.
     ///
     /// # Errors
-    /// If this node does not lead, or no quorum confirms in time that it does. With [`ReadPolicy::Follower`]: if this
-    /// node knows no leader, gets no answer from it, or does not apply the entries in time.
+    /// If this node does not lead, or no quorum confirms in time that it does. With [`ReadPolicy::Follower`]:
+    /// if this node knows no leader, gets no answer from it, or does not apply the entries in time.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -338,15 +343,16 @@ impl<C: RaftTypeConfig> Raft<C> {
         ForwardToLeader::of(&self.shared.metrics.borrow().membership.membership, leader)
     }
 
-    /// Hands leadership to the voter `to`. With `None`, the target is the reachable voter that has the most of the log
-    /// (thesis 3.10), [avoided](Self::avoid_as_leaders) ones last. When it returns, this node no longer leads.
+    /// Hands leadership to the voter `to`. With `None`, the target is the reachable voter that has the most
+    /// of the log (thesis 3.10), [avoided](Self::avoid_as_leaders) ones last. When it returns, this node no
+    /// longer leads.
     ///
-    /// Writes that arrive meanwhile wait, at most for `election_timeout_min_ms`. If the transfer succeeds, they fail
-    /// with [`WriteError::NotLeader`]; otherwise this node proposes them. Reads continue.
+    /// Writes that arrive meanwhile wait, at most for `election_timeout_min_ms`. If the transfer succeeds,
+    /// they fail with [`WriteError::NotLeader`]; otherwise this node proposes them. Reads continue.
     ///
     /// # Errors
-    /// If this node does not lead, if it is already handing over its leadership, if no such voter answers, or if the
-    /// voter did not take over in time. In the last two cases this node continues to lead.
+    /// If this node does not lead, if it is already handing over its leadership, if no such voter answers, or
+    /// if the voter did not take over in time. In the last two cases this node continues to lead.
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer continues.
@@ -360,17 +366,18 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// Sets who names the nodes that should not lead, for example because nobody can connect to them. This node does not hand over
-    /// to them for their priority, and where it chooses a successor itself, it takes one of them only if no other voter answers.
+    /// Sets who names the nodes that should not lead, for example because nobody can connect to them. This
+    /// node does not hand over to them for their priority, and where it chooses a successor itself, it takes
+    /// one of them only if no other voter answers.
     ///
-    /// The core calls `nodes` just before such a choice, so it must not block. If one is set already, changes nothing and returns
-    /// `false`.
+    /// The core calls `nodes` just before such a choice, so it must not block. If one is set already, changes
+    /// nothing and returns `false`.
     pub fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>) -> bool {
         self.shared.avoided.set(nodes).is_ok()
     }
 
-    /// Returns the current durable snapshot of the state machine, if there is one. It can be read to its end even if a
-    /// newer snapshot replaces it meanwhile.
+    /// Returns the current durable snapshot of the state machine, if there is one. It can be read to its end
+    /// even if a newer snapshot replaces it meanwhile.
     ///
     /// # Errors
     /// If the snapshot cannot be read, or the node has stopped.
@@ -381,15 +388,15 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// The metrics of this node. A new leader or membership is published at once. Values that change with every write
-    /// are published at intervals: see [`Config::metrics_interval_ms`].
+    /// The metrics of this node. A new leader or membership is published at once. Values that change with
+    /// every write are published at intervals: see [`Config::metrics_interval_ms`].
     pub fn metrics(&self) -> watch::Receiver<RaftMetrics<C>> {
         self.shared.metrics.clone()
     }
 
-    /// Waits until `condition` is true for the metrics. It looks when the leader, this node's role or the membership has changed.
-    /// A receiver of [`metrics`](Self::metrics) wakes its task a thousand times a second while the node writes, because
-    /// the indexes change; this does not.
+    /// Waits until `condition` is true for the metrics. It looks when the leader, this node's role or the
+    /// membership has changed. A receiver of [`metrics`](Self::metrics) wakes its task a thousand times a
+    /// second while the node writes, because the indexes change; this does not.
     ///
     /// # Errors
     /// If the node has ended, and `condition` is false for its last metrics: the cause.
@@ -404,13 +411,14 @@ impl<C: RaftTypeConfig> Raft<C> {
         found.map_err(|_| self.fatal())
     }
 
-    /// Calls `hook` for every [`LeadershipChange`] from now on, in order and without gaps, until the returned guard is
-    /// dropped or the node has stopped. The first calls report the present state. `shutdown` returns after the last
-    /// call.
+    /// Calls `hook` for every [`LeadershipChange`] from now on, in order and without gaps, until the returned
+    /// guard is dropped or the node has stopped. The first calls report the present state. `shutdown` returns
+    /// after the last call.
     ///
-    /// Each hook runs on a task of its own, a little later than the event. So leadership may have changed again when
-    /// the hook is called; the fencing token protects against this. A hook that panics is called again at the next
-    /// change. It must not block. It must not own a handle of this node, because that would keep the node running.
+    /// Each hook runs on a task of its own, a little later than the event. So leadership may have changed
+    /// again when the hook is called; the fencing token protects against this. A hook that panics is called
+    /// again at the next change. It must not block. It must not own a handle of this node, because that would
+    /// keep the node running.
     pub fn on_leadership_change(
         &self,
         hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
@@ -433,9 +441,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         Wait { env: self.shared.env.clone(), timeout, metrics: self.shared.metrics.clone() }
     }
 
-    /// Stops the node. It accepts no new writes, and a leader hands over its leadership. It waits for proposed writes,
-    /// at most for `election_timeout_max_ms`. Then its tasks end. When this returns, the node no longer uses the state
-    /// machine and the log.
+    /// Stops the node. It accepts no new writes, and a leader hands over its leadership. It waits for
+    /// proposed writes, at most for `election_timeout_max_ms`. Then its tasks end. When this returns, the
+    /// node no longer uses the state machine and the log.
     ///
     /// # Errors
     /// If the node had already stopped for another reason.
@@ -460,16 +468,16 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.inbox.send(message).map_err(|_| self.fatal())
     }
 
-    /// Why the core does not answer. When the core ends, it drops its callers' channels shortly before it publishes the
-    /// cause, so this waits for the cause.
+    /// Why the core does not answer. When the core ends, it drops its callers' channels shortly before it
+    /// publishes the cause, so this waits for the cause.
     pub(crate) async fn cause(&self) -> Fatal {
         // An error means that the core's task was aborted from outside. Then there is no cause.
         let _ = self.metrics_when(|metrics| metrics.fatal.is_some()).await;
         self.fatal()
     }
 
-    /// Waits until the metrics meet `condition`, which must be true at the latest when the core ends.
-    /// Callers wait one after the other, in the order of their calls. A `watch` alone would wake them in a random
+    /// Waits until the metrics meet `condition`, which must be true at the latest when the core ends. Callers
+    /// wait one after the other, in the order of their calls. A `watch` alone would wake them in a random
     /// order, and a simulation could not repeat it.
     ///
     /// # Errors

@@ -25,8 +25,8 @@ use crate::log::fetch::REPAIR_BYTES;
 use crate::log::reader::Intact;
 
 impl<C: RaftTypeConfig> Raft<C> {
-    /// Sends a peer's message to the core and waits for the answer. Refuses it if too many messages from peers wait
-    /// already.
+    /// Sends a peer's message to the core and waits for the answer. Refuses it if too many messages from
+    /// peers wait already.
     fn ask<T: Send + 'static>(
         &self,
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,

@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 use crate::inbox::message::{RaftMsg, Triggered};
 use crate::{Fatal, Raft};
 
-/// Asks a node to do something now that it otherwise does later; see [`Raft::trigger`]. Each call returns whether there
-/// was anything to do. If a future is dropped, the request still takes effect.
+/// Asks a node to do something now that it otherwise does later; see [`Raft::trigger`]. Each call returns
+/// whether there was anything to do. If a future is dropped, the request still takes effect.
 pub struct Trigger<'a, C: RaftTypeConfig> {
     raft: &'a Raft<C>,
 }
@@ -28,11 +28,11 @@ impl<C: RaftTypeConfig> Raft<C> {
 }
 
 impl<C: RaftTypeConfig> Trigger<'_, C> {
-    /// Starts an election, as if the election timeout had passed. The other rules still apply: pre-vote, promises, and
-    /// the completeness of the log. So this does not replace a leader that works; use
-    /// [`transfer_leader`](Raft::transfer_leader) for that. If this node has promised its leader not to campaign, it
-    /// campaigns when the promise ends, unless the leader sends a message before. Returns `false` if this node leads or
-    /// is not a voter.
+    /// Starts an election, as if the election timeout had passed. The other rules still apply: pre-vote,
+    /// promises, and the completeness of the log. So this does not replace a leader that works; use
+    /// [`transfer_leader`](Raft::transfer_leader) for that. If this node has promised its leader not to
+    /// campaign, it campaigns when the promise ends, unless the leader sends a message before. Returns
+    /// `false` if this node leads or is not a voter.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -48,8 +48,8 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Heartbeat).await
     }
 
-    /// Starts a snapshot of what is applied now. Returns `false` if a snapshot is already being built or installed, or
-    /// if nothing was applied since the last one.
+    /// Starts a snapshot of what is applied now. Returns `false` if a snapshot is already being built or
+    /// installed, or if nothing was applied since the last one.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -57,9 +57,9 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Snapshot).await
     }
 
-    /// Purges the entries that the current snapshot covers, also those that [would be kept](crate::Config::snapshot_keep_entries)
-    /// behind it. A leader still keeps what its followers need. Returns `false` if there is nothing to purge. It does not wait
-    /// until the purge is durable.
+    /// Purges the entries that the current snapshot covers, also those that [would be
+    /// kept](crate::Config::snapshot_keep_entries) behind it. A leader still keeps what its followers need.
+    /// Returns `false` if there is nothing to purge. It does not wait until the purge is durable.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -67,9 +67,10 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Purge).await
     }
 
-    /// Makes the node forget its leader until that leader, or another one, sends a message. Meanwhile the node does not
-    /// refer callers to it. This is for an application that notices earlier than the timeouts that the leader has
-    /// failed. The promise to the leader stays valid. Returns `false` if this node knows of no other node that leads.
+    /// Makes the node forget its leader until that leader, or another one, sends a message. Meanwhile the
+    /// node does not refer callers to it. This is for an application that notices earlier than the timeouts
+    /// that the leader has failed. The promise to the leader stays valid. Returns `false` if this node knows
+    /// of no other node that leads.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -77,8 +78,9 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::ForgetLeader).await
     }
 
-    /// Tells the node that the process of its leader may have failed. A node that [rests](crate::Config::rest_ms) then campaigns
-    /// after the usual time without a leader, and not only when its rest is over. Returns `false` if it does not rest.
+    /// Tells the node that the process of its leader may have failed. A node that
+    /// [rests](crate::Config::rest_ms) then campaigns after the usual time without a leader, and not only
+    /// when its rest is over. Returns `false` if it does not rest.
     ///
     /// # Errors
     /// If the node has stopped.

@@ -1,9 +1,9 @@
-//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit the node is busy, and its groups leave
-//! out the messages that they do not need:
+//! `HeartbeatLimit`: counts the heartbeats of all groups that a node leads. Above a limit the node is busy,
+//! and its groups leave out the messages that they do not need:
 //!
 //! - Their followers hear later of commits, and spare followers of entries: `core/notices.rs` says when.
-//! - Idle leaders [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each write to a group
-//!   that slept.
+//! - Idle leaders [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
+//!   write to a group that slept.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -38,7 +38,8 @@ impl HeartbeatLimit {
         if is_above && Tuning::HeartbeatLimit.is_on() { Load::Busy } else { Load::Normal }
     }
 
-    /// Counts a heartbeat to all followers of one group. However many were sent, the node is below its limit soon after the last.
+    /// Counts a heartbeat to all followers of one group. However many were sent, the node is below its limit
+    /// soon after the last.
     pub(crate) fn count(&self, now: Timestamp) {
         let now = now.as_nanos();
         self.last_ns.update(Relaxed, Relaxed, |last| last.clamp(now, now + 2 * BURST_NS) + self.interval_ns);

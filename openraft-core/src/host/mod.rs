@@ -1,7 +1,7 @@
 //! `Host`: what the groups of one node share. Its public name is [`Sleepers`].
 //!
-//! `sleeping` keeps the cores of idle groups. `tickets` limits how many groups campaign at the same time, and `heartbeat_limit`
-//! how many heartbeats they send.
+//! `sleeping` keeps the cores of idle groups. `tickets` limits how many groups campaign at the same time, and
+//! `heartbeat_limit` how many heartbeats they send.
 
 pub(crate) mod heartbeat_limit;
 pub(crate) mod sleeping;
@@ -44,8 +44,9 @@ impl Host {
     }
 }
 
-/// What the groups of one node share. It keeps those that have nothing to do, so that they need no task, and limits the campaigns
-/// and heartbeats of all of them. Pass it to [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
+/// What the groups of one node share. It keeps those that have nothing to do, so that they need no task, and
+/// limits the campaigns and heartbeats of all of them. Pass it to
+/// [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
 #[derive(Clone)]
 pub struct Sleepers(pub(crate) Arc<Host>);
 
@@ -61,8 +62,8 @@ impl Sleepers {
     /// By default, the groups of a node send this many heartbeats in a second before they leave out some.
     pub const HEARTBEATS_PER_SECOND: u32 = 1_000;
 
-    /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these groups campaign at the same
-    /// time.
+    /// For the groups of one node. `env` has the node's clock and starts its tasks. At most 64 of these
+    /// groups campaign at the same time.
     pub fn new(env: Env) -> Self {
         Self::with_campaigns(env, Self::CAMPAIGNS_AT_ONCE)
     }
@@ -72,9 +73,10 @@ impl Sleepers {
         Self::with_limits(env, at_once, Self::HEARTBEATS_PER_SECOND)
     }
 
-    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second. If the groups send more
-    /// together, they leave out notices of commits, idle ones rest early, and followers that a quorum does not need get fewer appends.
-    /// They still send every heartbeat that a leader needs.
+    /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second.
+    /// If the groups send more together, they leave out notices of commits, idle ones rest early, and
+    /// followers that a quorum does not need get fewer appends. They still send every heartbeat that a leader
+    /// needs.
     pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {
         Self(Arc::new(Host {
             sleeping: SleepingCores::new(env),
@@ -90,9 +92,10 @@ impl Sleepers {
         self.0.sleeping.count()
     }
 
-    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another leader, role or
-    /// membership, a removal, the end of the replica, or a follower that has begun or ceased to answer. Writes do not change it.
-    /// Read it before you look at all groups: while it stays the same, you need not look again.
+    /// A number that grows after the [metrics](crate::RaftMetrics) of any of these groups have shown another
+    /// leader, role or membership, a removal, the end of the replica, or a follower that has begun or ceased
+    /// to answer. Writes do not change it. Read it before you look at all groups: while it stays the same,
+    /// you need not look again.
     pub fn revision(&self) -> u64 {
         self.0.revision.load(Ordering::Acquire)
     }

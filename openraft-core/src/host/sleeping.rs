@@ -1,8 +1,10 @@
-//! `SleepingCores`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands of idle groups.
+//! `SleepingCores`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands
+//! of idle groups.
 //!
-//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way. `SleepingCores` then
-//! keeps its engine, and drops only empty buffers and the tasks of its followers. The core's [`Inbox`](crate::inbox::Inbox)
-//! knows where it is. The next message or deadline wakes the core: it gets a task again, and continues.
+//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way.
+//! `SleepingCores` then keeps its engine, and drops only empty buffers and the tasks of its followers. The
+//! core's [`Inbox`](crate::inbox::Inbox) knows where it is. The next message or deadline wakes the core: it
+//! gets a task again, and continues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +15,8 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system calls.
+/// Long sleeps end at whole seconds. So the rare heartbeats of many groups leave together, and share system
+/// calls.
 const LONG_SLEEP: Duration = Duration::from_secs(60);
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -77,7 +80,8 @@ impl SleepingCores {
         self.0.table.lock().sleeping.len()
     }
 
-    /// Keeps `sleeper` until something wakes it, or about `longest` has passed. The caller then calls [`watch`](Self::watch).
+    /// Keeps `sleeper` until something wakes it, or about `longest` has passed. The caller then calls
+    /// [`watch`](Self::watch).
     ///
     /// # Errors
     /// The sleeper, if the runtime has ended.
@@ -105,8 +109,9 @@ impl SleepingCores {
         Ok(SleepSlot { sleepers: self.clone(), at })
     }
 
-    /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper needs to be dropped must be
-    /// free: in a runtime that has ended, the task is dropped at once, and all sleepers with it.
+    /// Starts the task that wakes sleepers at their deadlines, unless there is one. Locks that a sleeper
+    /// needs to be dropped must be free: in a runtime that has ended, the task is dropped at once, and all
+    /// sleepers with it.
     pub(crate) fn watch(&self) {
         let mut table = self.0.table.lock();
         if table.sleeping.is_empty() || std::mem::replace(&mut table.watched, true) {
@@ -118,8 +123,8 @@ impl SleepingCores {
     }
 }
 
-/// The task that wakes sleepers at their deadlines. If it is dropped while it runs, so are the sleepers, like the tasks of the
-/// groups that are awake.
+/// The task that wakes sleepers at their deadlines. If it is dropped while it runs, so are the sleepers, like
+/// the tasks of the groups that are awake.
 struct TimerTask {
     sleepers: SleepingCores,
     /// Nobody sleeps any more.

@@ -1,8 +1,8 @@
 //! `Tickets`: only some groups of a node campaign at the same time.
 //!
-//! After a restart, thousands of groups are without a leader. If all campaigned at once, messages would take longer than the
-//! election timeout, and leaders would lose their followers as soon as they are elected. So a core needs a [`Ticket`] to campaign.
-//! If none is free, it waits until another core gives one back.
+//! After a restart, thousands of groups are without a leader. If all campaigned at once, messages would take
+//! longer than the election timeout, and leaders would lose their followers as soon as they are elected. So a
+//! core needs a [`Ticket`] to campaign. If none is free, it waits until another core gives one back.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

@@ -50,8 +50,8 @@ impl<C: RaftTypeConfig> Proposals<C> {
     }
 }
 
-/// A peer's call that waits for its answer. It counts in the limit on peers' messages until it is answered, even if the
-/// peer has given up. So fast retries cannot make the core use more memory.
+/// A peer's call that waits for its answer. It counts in the limit on peers' messages until it is answered,
+/// even if the peer has given up. So fast retries cannot make the core use more memory.
 pub(crate) struct PeerCall<T> {
     tx: oneshot::Sender<T>,
     _permit: GatePermit,
@@ -70,7 +70,8 @@ impl<T> PeerCall<T> {
 
 /// A message to the core.
 pub(crate) enum RaftMsg<C: RaftTypeConfig> {
-    /// A caller writes. The inbox keeps writes in a queue of their own, from which the core takes them as one batch.
+    /// A caller writes. The inbox keeps writes in a queue of their own, from which the core takes them as one
+    /// batch.
     ClientWriteRequest(ClientWriteRequest<C>),
     /// A peer's append; the entries' weight is held in the budget.
     AppendEntries { request: AppendEntriesRequest<C>, tx: PeerCall<AppendReply<C::NodeId>> },
@@ -129,7 +130,8 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     ReadIndexAnswered { number: u64, answer: Result<ReadIndexReply<C::NodeId>, NetworkError> },
     /// A member has answered this node's question `number` for entries, or has not.
     LogRead { number: u64, answer: Result<LogPart<C>, NetworkError> },
-    /// The snapshot that this node has asked a member for was received and is durable. `None`: none was received.
+    /// The snapshot that this node has asked a member for was received and is durable. `None`: none was
+    /// received.
     SnapshotFetched { meta: Option<SnapshotMetaOf<C>> },
     /// A follower lacks an entry that is purged here.
     SnapshotWanted { by: ReplicaOf<C> },
@@ -162,17 +164,19 @@ pub(crate) enum Triggered {
 /// How a node makes sure that a read is linearizable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadPolicy {
-    /// The leader asks a quorum to confirm that it still leads (thesis 6.4). This is correct whatever the clocks do.
+    /// The leader asks a quorum to confirm that it still leads (thesis 6.4). This is correct whatever the
+    /// clocks do.
     #[default]
     ReadIndex,
-    /// The leader reads without asking, as long as the promises of its followers are valid (thesis 6.4.1). It only
-    /// waits until it has applied what is committed now. Without valid promises, or if [`Config::lease_reads`](crate::Config::lease_reads) is not
-    /// set, this is the same as [`ReadIndex`](ReadPolicy::ReadIndex). It is correct only if the clocks of all nodes run
-    /// at about the same rate and none of them stops: see [`Config::lease_reads`](crate::Config::lease_reads).
+    /// The leader reads without asking, as long as the promises of its followers are valid (thesis 6.4.1). It
+    /// only waits until it has applied what is committed now. Without valid promises, or if
+    /// [`Config::lease_reads`](crate::Config::lease_reads) is not set, this is the same as
+    /// [`ReadIndex`](ReadPolicy::ReadIndex). It is correct only if the clocks of all nodes run at about the
+    /// same rate and none of them stops: see [`Config::lease_reads`](crate::Config::lease_reads).
     Lease,
-    /// A node that does not lead asks the leader for its read index, and then waits until it has applied that much
-    /// itself (thesis 6.4). So learners and followers can serve reads too. Each node asks one question at a time; reads
-    /// that arrive meanwhile share the next question. On the leader this is the same as
+    /// A node that does not lead asks the leader for its read index, and then waits until it has applied that
+    /// much itself (thesis 6.4). So learners and followers can serve reads too. Each node asks one question
+    /// at a time; reads that arrive meanwhile share the next question. On the leader this is the same as
     /// [`ReadIndex`](ReadPolicy::ReadIndex).
     Follower,
 }

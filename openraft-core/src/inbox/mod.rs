@@ -1,14 +1,15 @@
 //! `Inbox`: the queues in which everything for the core waits. The core empties them all at once.
 //!
-//! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core exchanges its
-//! own empty queues for the full ones. So a message costs one short lock and no allocation. A leader is not woken for a flush
-//! with which it could do nothing ([`Awaited`]).
+//! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core
+//! exchanges its own empty queues for the full ones. So a message costs one short lock and no allocation. A
+//! leader is not woken for a flush with which it could do nothing ([`Awaited`]).
 //!
-//! The queues have no limits of their own, because each source has one: the memory budget for writes and for entries
-//! from peers, the gate for messages from peers, one message for each caller that waits, one report for each follower,
-//! and one notification for each I/O that the core has started.
+//! The queues have no limits of their own, because each source has one: the memory budget for writes and for
+//! entries from peers, the gate for messages from peers, one message for each caller that waits, one report
+//! for each follower, and one notification for each I/O that the core has started.
 //!
-//! `message` says what can be sent, `write_caller` how a write is answered, and `gate` counts the messages from peers.
+//! `message` says what can be sent, `write_caller` how a write is answered, and `gate` counts the messages
+//! from peers.
 
 pub(crate) mod gate;
 pub(crate) mod message;
@@ -55,7 +56,8 @@ impl<C: RaftTypeConfig> Queues<C> {
                 return;
             }
             if old.is_empty() {
-                // This moves the queue back to the start of its buffer, which is most likely still in the processor's caches.
+                // This moves the queue back to the start of its buffer, which is most likely still in the
+                // processor's caches.
                 old.clear();
                 std::mem::swap(old, new);
             } else {
@@ -71,7 +73,8 @@ impl<C: RaftTypeConfig> Queues<C> {
 /// The queues for the core. Everything that sends to the core shares them.
 pub(crate) struct Inbox<C: RaftTypeConfig> {
     inner: Mutex<InboxState<C>>,
-    /// Tells callers that the leader, this node's role or the membership has changed, or that the core has ended.
+    /// Tells callers that the leader, this node's role or the membership has changed, or that the core has
+    /// ended.
     events: Notify,
 }
 
@@ -113,8 +116,8 @@ pub(crate) struct Awaited {
 #[derive(Debug)]
 pub(crate) struct Closed;
 
-/// The core's reference to its inbox. However the core ends, dropping this closes the inbox, and all callers that still
-/// wait get an error.
+/// The core's reference to its inbox. However the core ends, dropping this closes the inbox, and all callers
+/// that still wait get an error.
 pub(crate) struct OwnedInbox<C: RaftTypeConfig>(pub(crate) Arc<Inbox<C>>);
 
 impl<C: RaftTypeConfig> Deref for OwnedInbox<C> {
@@ -252,8 +255,8 @@ impl<C: RaftTypeConfig> Inbox<C> {
         if waits || !inner.abandoned { Ok(waits) } else { Err(Closed) }
     }
 
-    /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when something arrives,
-    /// except for flushes that are not `awaited`. Only the core may call this.
+    /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when
+    /// something arrives, except for flushes that are not `awaited`. Only the core may call this.
     ///
     /// # Errors
     /// If the node was abandoned and nothing waits.

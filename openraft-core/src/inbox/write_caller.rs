@@ -1,5 +1,5 @@
-//! `WriteCaller`: the channel to the caller of a write. Several writes may have one caller, who gets one answer for
-//! all.
+//! `WriteCaller`: the channel to the caller of a write. Several writes may have one caller, who gets one
+//! answer for all.
 
 use std::sync::Arc;
 
@@ -20,11 +20,12 @@ pub struct WriteReply<C: RaftTypeConfig> {
 
 pub(crate) type WriteResult<C> = Result<WriteReply<C>, WriteError<C>>;
 
-/// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and each write allocates room
-/// for its answer.
+/// The answer to a write, as it is sent to the caller. An error is boxed, because it is large and rare, and
+/// each write allocates room for its answer.
 pub(crate) type WriteAnswer<C, T> = Result<T, Box<WriteError<C>>>;
 
-/// The channel to the caller of a write. If it is dropped without an answer, the caller learns that the core has ended.
+/// The channel to the caller of a write. If it is dropped without an answer, the caller learns that the core
+/// has ended.
 pub(crate) enum WriteCaller<C: RaftTypeConfig> {
     One(oneshot::Sender<WriteAnswer<C, WriteReply<C>>>),
     /// The caller of several writes. Each write has a clone.
@@ -33,7 +34,8 @@ pub(crate) enum WriteCaller<C: RaftTypeConfig> {
     Opens(oneshot::Sender<WriteAnswer<C, LogIdOf<C>>>),
 }
 
-/// Collects the replies for the caller of several writes. It answers when all replies are there, or at the first error.
+/// Collects the replies for the caller of several writes. It answers when all replies are there, or at the
+/// first error.
 pub(crate) struct ManyReplies<C: RaftTypeConfig>(Mutex<Option<Collected<C>>>);
 
 struct Collected<C: RaftTypeConfig> {
@@ -58,7 +60,8 @@ impl<C: RaftTypeConfig> WriteCaller<C> {
         }
     }
 
-    /// Another entry was committed in place of the write's: the write never takes effect, and may be sent to the leader.
+    /// Another entry was committed in place of the write's: the write never takes effect, and may be sent to
+    /// the leader.
     pub(crate) fn replaced(self, by: ForwardToLeader<C>) {
         if let Self::Many(many) = &self
             && many.has_replies()

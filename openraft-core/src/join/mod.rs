@@ -1,9 +1,10 @@
-//! Joining a cluster that already runs: an empty node asks any member, the leader adds it with an entry of the log, and
-//! the node records the cluster id durably before it takes part.
+//! Joining a cluster that already runs: an empty node asks any member, the leader adds it with an entry of
+//! the log, and the node records the cluster id durably before it takes part.
 //!
-//! Every step may be repeated. If the node is already a member with this store, it is admitted again at once. So a node
-//! that was killed at any point makes the same call again, until its log contains a membership. A node id that belongs
-//! to another store is refused: the new store does not know the promises that the old one made.
+//! Every step may be repeated. If the node is already a member with this store, it is admitted again at once.
+//! So a node that was killed at any point makes the same call again, until its log contains a membership. A
+//! node id that belongs to another store is refused: the new store does not know the promises that the old
+//! one made.
 //!
 //! A member that starts with another address asks in the same way. The leader writes the new address into the
 //! membership if the member answers there and its store no longer answers at the old address (`reach`).
@@ -50,16 +51,17 @@ impl<C: RaftTypeConfig> fmt::Debug for Admission<C> {
 }
 
 impl<C: RaftTypeConfig> Admission<C> {
-    /// The part of the node that has this `identity` and runs as `raft`. It need not belong to a cluster yet. This owns
-    /// a handle of the node, so the node does not stop by itself before this is dropped.
+    /// The part of the node that has this `identity` and runs as `raft`. It need not belong to a cluster yet.
+    /// This owns a handle of the node, so the node does not stop by itself before this is dropped.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, raft: Raft<C>) -> Self {
         Self { identity, raft, condition: None, prober: None }
     }
 
-    /// Makes the leader check addresses before it writes them into the membership. A new node must answer at its
-    /// address, over `network`. If a member gives another address, its store must no longer answer at the old one, and
-    /// must have every entry that it acknowledged to the leader. Without this call, addresses are not checked.
-    /// `network` must connect only to the address that it is given. `show` formats an address for messages.
+    /// Makes the leader check addresses before it writes them into the membership. A new node must answer at
+    /// its address, over `network`. If a member gives another address, its store must no longer answer at the
+    /// old one, and must have every entry that it acknowledged to the leader. Without this call, addresses
+    /// are not checked. `network` must connect only to the address that it is given. `show` formats an
+    /// address for messages.
     pub fn verify_by(
         mut self,
         network: Arc<dyn RaftNetworkFactory<C>>,
@@ -69,9 +71,9 @@ impl<C: RaftTypeConfig> Admission<C> {
         self
     }
 
-    /// Admits only nodes for which `condition` returns `Ok`. It gets the id and the address. If it returns an error,
-    /// the node gets this reason, waits, and asks again. The member that was asked calls `condition` for every request.
-    /// It must not block.
+    /// Admits only nodes for which `condition` returns `Ok`. It gets the id and the address. If it returns an
+    /// error, the node gets this reason, waits, and asks again. The member that was asked calls `condition`
+    /// for every request. It must not block.
     pub fn admit_if(
         mut self,
         condition: impl Fn(&C::NodeId, &C::Node) -> Result<(), String> + Send + Sync + 'static,
@@ -103,8 +105,8 @@ impl<C: RaftTypeConfig> Admission<C> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
-        // If several nodes have moved, they may have each other's old addresses. The leader checks which node answers
-        // where.
+        // If several nodes have moved, they may have each other's old addresses. The leader checks which node
+        // answers where.
         if self.prober.is_some() && membership.knows(&asker) {
             return None;
         }
@@ -115,8 +117,8 @@ impl<C: RaftTypeConfig> Admission<C> {
         ))
     }
 
-    /// Whether a committed membership has this node as it asks for. Then any member may say so. The leader cannot: perhaps the
-    /// asker itself leads, and has not received the answer to an earlier request.
+    /// Whether a committed membership has this node as it asks for. Then any member may say so. The leader
+    /// cannot: perhaps the asker itself leads, and has not received the answer to an earlier request.
     fn has_admitted(&self, asker: ReplicaOf<C>, node: &C::Node, promote: bool) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -217,7 +219,8 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
     }
 }
 
-/// Why a node cannot join. These errors do not go away by themselves; [`Joining::waiting`] has the reasons to wait.
+/// Why a node cannot join. These errors do not go away by themselves; [`Joining::waiting`] has the reasons to
+/// wait.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -248,8 +251,8 @@ impl<C: RaftTypeConfig> fmt::Debug for Joining<C> {
 }
 
 impl<C: RaftTypeConfig> Joining<C> {
-    /// The part of the node with this `identity`. The other nodes reach it at `node`. It needs an answer from only one
-    /// of `members`. With `promote`, it becomes a voter as soon as it has caught up.
+    /// The part of the node with this `identity`. The other nodes reach it at `node`. It needs an answer from
+    /// only one of `members`. With `promote`, it becomes a voter as soon as it has caught up.
     ///
     /// # Panics
     /// If `members` is empty.
@@ -269,17 +272,19 @@ impl<C: RaftTypeConfig> Joining<C> {
         self.waiting.subscribe()
     }
 
-    /// Asks one member after the other, and the leader if a member names it, until this node is admitted. Then records
-    /// the cluster id durably and returns it. From then on, the leader sends the log.
+    /// Asks one member after the other, and the leader if a member names it, until this node is admitted.
+    /// Then records the cluster id durably and returns it. From then on, the leader sends the log.
     ///
-    /// Call this whenever the log contains no membership, even if a cluster id is recorded: the node may have crashed
-    /// before the log arrived. This may take any time. [`waiting`](Self::waiting) says what the node waits for.
+    /// Call this whenever the log contains no membership, even if a cluster id is recorded: the node may have
+    /// crashed before the log arrived. This may take any time. [`waiting`](Self::waiting) says what the node
+    /// waits for.
     ///
     /// # Errors
     /// See [`JoinError`].
     ///
     /// # Cancellation
-    /// The future may be dropped at any time. If the node was admitted already, a later call is admitted again.
+    /// The future may be dropped at any time. If the node was admitted already, a later call is admitted
+    /// again.
     pub async fn join(&self, network: &dyn JoinNetwork<C>, env: &Env) -> Result<ClusterId, JoinError> {
         let mut members = self.members.iter().enumerate().cycle();
         let mut reasons = Reasons::new(self.members.len());
@@ -298,8 +303,8 @@ impl<C: RaftTypeConfig> Joining<C> {
                     return Ok(cluster_id);
                 }
                 Ok(Ok(JoinReply::Refused { reason })) => return Err(JoinError::Refused { reason }),
-                // This node led before it was removed or lost its directory, and the member does not know that yet. If
-                // this node asked itself, it would be permanently refused.
+                // This node led before it was removed or lost its directory, and the member does not know
+                // that yet. If this node asked itself, it would be permanently refused.
                 Ok(Ok(JoinReply::AskLeader { node })) if node == self.node => {
                     "a member still considers this node the leader".to_owned()
                 }
@@ -333,7 +338,8 @@ impl<C: RaftTypeConfig> Joining<C> {
     }
 }
 
-/// Why the last answer of each member has not admitted this node. One more slot is for the leader that a member has named.
+/// Why the last answer of each member has not admitted this node. One more slot is for the leader that a
+/// member has named.
 struct Reasons(Vec<Option<String>>);
 
 impl Reasons {

@@ -1,5 +1,5 @@
-//! What a leader checks before it writes an address into the membership: the node must answer there. If it is a member
-//! that has moved, its store must not answer at the old address.
+//! What a leader checks before it writes an address into the membership: the node must answer there. If it is
+//! a member that has moved, its store must not answer at the old address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +28,8 @@ pub(super) struct Prober<C: RaftTypeConfig> {
     pub(super) show: fn(&C::Node) -> String,
 }
 
-/// Checks that `asker`, which is not a member yet, answers at `node`. It refuses appends until it knows that it was
-/// admitted, but a refusal is an answer too.
+/// Checks that `asker`, which is not a member yet, answers at `node`. It refuses appends until it knows that
+/// it was admitted, but a refusal is an answer too.
 ///
 /// # Errors
 /// If there is no connection.
@@ -55,8 +55,8 @@ fn unreachable(error: &NetworkError) -> Objection {
 /// Checks that `member`, which is known at another address, has moved to `node`.
 ///
 /// # Errors
-/// If its store still answers at the old address, if it does not answer at the new one, or if it lacks entries that it
-/// has acknowledged.
+/// If its store still answers at the old address, if it does not answer at the new one, or if it lacks
+/// entries that it has acknowledged.
 pub(super) async fn has_moved<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,
@@ -83,8 +83,8 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
         _ => {}
     }
     match new {
-        // The store has the entry. Or it has a higher vote than the leader: then another leader will follow, and the
-        // node asks that one again.
+        // The store has the entry. Or it has a higher vote than the leader: then another leader will follow,
+        // and the node asks that one again.
         Ok((from, AppendResult::Matched(_) | AppendResult::HigherVote)) if from == asker => Ok(()),
         Ok((from, AppendResult::Conflict { .. })) if from == asker => Err(Objection::Lasting(format!(
             "the directory of node {id} lacks entries that it had acknowledged: it is an older copy. Keep it, and replace \
@@ -96,8 +96,8 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
     }
 }
 
-/// Sends an append without entries. It names the last entry that the asker's store has acknowledged to this leader as
-/// the previous one.
+/// Sends an append without entries. It names the last entry that the asker's store has acknowledged to this
+/// leader as the previous one.
 async fn ask<C: RaftTypeConfig>(
     raft: &Raft<C>,
     prober: &Prober<C>,

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// How much memory the tail of a group may always take, even if there is none left for all groups.
 const SMALLEST_SHARE: u64 = 8 * 1024;
 
-/// The memory for the entries of several groups of one node. Each group also has a limit of its own. A group that holds nothing may
-/// always hold one entry, so a busy group cannot stop the others. Clones are the same budget.
+/// The memory for the entries of several groups of one node. Each group also has a limit of its own. A group
+/// that holds nothing may always hold one entry, so a busy group cannot stop the others. Clones are the same
+/// budget.
 #[derive(Clone, Debug)]
 pub struct SharedBudget(Arc<SharedCounts>);
 
@@ -21,8 +22,9 @@ struct SharedCounts {
 }
 
 impl SharedBudget {
-    /// A budget of this many bytes. As for [`Config::memory_budget_bytes`](crate::Config::memory_budget_bytes), half of it is for
-    /// entries on their way to followers.
+    /// A budget of this many bytes. As for
+    /// [`Config::memory_budget_bytes`](crate::Config::memory_budget_bytes), half of it is for entries on
+    /// their way to followers.
     pub fn new(bytes: u64) -> Self {
         let (held, kept, groups) = Default::default();
         Self(Arc::new(SharedCounts { limit: bytes / 2, held, kept, groups }))
@@ -36,9 +38,10 @@ impl SharedBudget {
 
 /// The count of the bytes in use, and its limit. Callers, messages from peers and the core share it.
 ///
-/// It counts writes that wait for the core, entries from peers that wait for the core, and entries in the tail that are
-/// not yet both flushed and applied. The limit is half of the configured budget; the other half is for entries on their
-/// way to followers. The tail may keep more entries for followers, but drops them when it needs room.
+/// It counts writes that wait for the core, entries from peers that wait for the core, and entries in the
+/// tail that are not yet both flushed and applied. The limit is half of the configured budget; the other half
+/// is for entries on their way to followers. The tail may keep more entries for followers, but drops them
+/// when it needs room.
 #[derive(Debug)]
 pub(crate) struct Budget {
     limit: u64,
@@ -72,8 +75,8 @@ impl Budget {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes are always
-    /// allowed.
+    /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes
+    /// are always allowed.
     pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), NoRoom> {
         let take = |held: u64| {
             (bytes == 0 || held == 0 || held.saturating_add(bytes) <= self.limit)
@@ -118,7 +121,8 @@ impl Budget {
         }
     }
 
-    /// How much the tail may keep for followers. If the tails of all groups together are too large, each gets only its share.
+    /// How much the tail may keep for followers. If the tails of all groups together are too large, each gets
+    /// only its share.
     pub(crate) fn tail_limit(&self) -> u64 {
         match &self.shared {
             Some(SharedBudget(common)) if common.kept.load(Ordering::Relaxed) > common.limit => {
@@ -140,8 +144,8 @@ impl Drop for Budget {
     }
 }
 
-/// Bytes reserved in the memory budget; see [`Raft::reserve`](crate::Raft::reserve). Dropping the reservation gives
-/// them back.
+/// Bytes reserved in the memory budget; see [`Raft::reserve`](crate::Raft::reserve). Dropping the reservation
+/// gives them back.
 #[derive(Debug)]
 #[must_use = "dropping it gives the bytes back"]
 pub struct Reservation {

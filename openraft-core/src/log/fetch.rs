@@ -1,9 +1,11 @@
-//! `Donor`: another member, from which this node fetches entries or a snapshot because its own copies are damaged.
+//! `Donor`: another member, from which this node fetches entries or a snapshot because its own copies are
+//! damaged.
 //!
-//! What comes counts only if it is from a replica of this group. The address may lead to another group with the same number, and
-//! all groups that one node creates begin with the same log ids. The answers do not name the replica that gives them, and nodes of
-//! earlier releases do not check who asks. So this node asks afterwards which replica is there. A store id is never used again: if
-//! the replica that the membership names is still there, it was there when the answer was given.
+//! What comes counts only if it is from a replica of this group. The address may lead to another group with
+//! the same number, and all groups that one node creates begin with the same log ids. The answers do not name
+//! the replica that gives them, and nodes of earlier releases do not check who asks. So this node asks
+//! afterwards which replica is there. A store id is never used again: if the replica that the membership
+//! names is still there, it was there when the answer was given.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +65,8 @@ impl<C: RaftTypeConfig> Donor<C> {
         Ok(first)
     }
 
-    /// Writes the snapshot that begins with `first` into `sink`. It is durable when this returns its description.
+    /// Writes the snapshot that begins with `first` into `sink`. It is durable when this returns its
+    /// description.
     pub(crate) async fn receive_snapshot(
         &self,
         first: SnapshotPart<C>,
@@ -103,8 +106,8 @@ impl<C: RaftTypeConfig> Donor<C> {
         self.network.read_snapshot(request, self.within).await?.ok_or(NoSnapshot::NotYet)
     }
 
-    /// Checks that the member answers at its address. The question is a pre-vote for the term 0: every release refuses it at
-    /// once, changes nothing, and names its replica in the answer.
+    /// Checks that the member answers at its address. The question is a pre-vote for the term 0: every
+    /// release refuses it at once, changes nothing, and names its replica in the answer.
     async fn identify(&self) -> Result<(), NetworkError> {
         let request = VoteRequest {
             from: self.me,

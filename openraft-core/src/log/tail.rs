@@ -1,4 +1,5 @@
-//! `Tail`: the newest entries of the log. Storage, replication and the state machine share this one copy in memory.
+//! `Tail`: the newest entries of the log. Storage, replication and the state machine share this one copy in
+//! memory.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,9 +13,10 @@ use crate::log::budget::Budget;
 
 /// The newest entries of the log.
 ///
-/// Entries that are not flushed stay here. Entries that are flushed but not applied stay too, and count in the budget,
-/// unless the core must make room. Entries that are both flushed and applied stay while a follower lacks them and there is
-/// room, so that followers which are a little behind need no read from the disk.
+/// Entries that are not flushed stay here. Entries that are flushed but not applied stay too, and count in
+/// the budget, unless the core must make room. Entries that are both flushed and applied stay while a
+/// follower lacks them and there is room, so that followers which are a little behind need no read from the
+/// disk.
 pub(crate) struct Tail<C: RaftTypeConfig> {
     budget: Arc<Budget>,
     inner: Mutex<TailState<C>>,
@@ -25,8 +27,8 @@ struct TailState<C: RaftTypeConfig> {
     parts: VecDeque<EntryRange<C>>,
     /// The weight of all `parts`.
     weight: u64,
-    /// Entries before this mark may be dropped: they are flushed, and either applied or no longer needed in memory. The
-    /// others count in the budget.
+    /// Entries before this mark may be dropped: they are flushed, and either applied or no longer needed in
+    /// memory. The others count in the budget.
     settled: Mark,
     /// Entries before this mark are committed.
     committed: Mark,
@@ -42,14 +44,16 @@ impl<C: RaftTypeConfig> Drop for Tail<C> {
     }
 }
 
-/// How many copies of an entry there may be in memory, although its weight counts only one: entries that are kept for
-/// followers have mostly been written and sent, so there is also an encoded copy.
+/// How many copies of an entry there may be in memory, although its weight counts only one: entries that are
+/// kept for followers have mostly been written and sent, so there is also an encoded copy.
 const COPIES: u64 = 2;
 
-/// The weight of the newest entries that stay although no follower lacks them, for the case that this node becomes the leader. If the
-/// tail kept more, new entries would get memory that is no longer in the processor's caches.
+/// The weight of the newest entries that stay although no follower lacks them, for the case that this node
+/// becomes the leader. If the tail kept more, new entries would get memory that is no longer in the
+/// processor's caches.
 const KEPT_BYTES: u64 = 128 << 10;
-/// The same in batches. A batch of one small entry takes several times its weight, and a node may have thousands of busy groups.
+/// The same in batches. A batch of one small entry takes several times its weight, and a node may have
+/// thousands of busy groups.
 const KEPT_PARTS: usize = 16;
 
 /// How many parts at the end are searched one by one, before a binary search.
@@ -100,8 +104,8 @@ impl<C: RaftTypeConfig> TailState<C> {
         if index <= from {
             return;
         }
-        // Usually the mark moves to the end of the tail or of the part before the last. Then its weight is known and need not be
-        // added up.
+        // Usually the mark moves to the end of the tail or of the part before the last. Then its weight is
+        // known and need not be added up.
         let passed = match self.parts.back() {
             Some(last) if last.end_index() == Some(index) => mark(self).behind,
             Some(last) if last.first_index() == Some(index) => {
@@ -127,8 +131,8 @@ impl<C: RaftTypeConfig> TailState<C> {
         self.parts.back().and_then(EntryRange::end_index)
     }
 
-    /// The position of the part that contains `index`, or of the first one after it. It is nearly always close to the
-    /// end, and a binary search would read memory that is no longer in the processor's caches.
+    /// The position of the part that contains `index`, or of the first one after it. It is nearly always
+    /// close to the end, and a binary search would read memory that is no longer in the processor's caches.
     fn position(&self, index: u64) -> usize {
         let before = |part: &EntryRange<C>| part.end_index().unwrap_or(0) <= index;
         let len = self.parts.len();
@@ -148,7 +152,8 @@ impl<C: RaftTypeConfig> TailState<C> {
             .take_while(move |part| part.first_index().is_some_and(|first| first < indexes.end))
     }
 
-    /// Moves the settled mark forward to `end`, and gives the bytes of the entries before it back to the budget.
+    /// Moves the settled mark forward to `end`, and gives the bytes of the entries before it back to the
+    /// budget.
     fn settle(&mut self, end: u64, budget: &Budget) {
         if end > self.settled.index {
             let held = self.settled.behind;
@@ -163,8 +168,8 @@ impl<C: RaftTypeConfig> TailState<C> {
         self.evict_before(self.settled.index, limit, usize::MAX);
     }
 
-    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the settled mark. Also drops them while
-    /// there are more than `most_parts`.
+    /// Like [`evict`](Self::evict), but only parts that end at `end` or earlier, which is not behind the
+    /// settled mark. Also drops them while there are more than `most_parts`.
     fn evict_before(&mut self, end: u64, limit: u64, most_parts: usize) {
         while self.weight > limit || self.parts.len() > most_parts {
             let Some(oldest) = self.parts.front() else { return };
@@ -173,7 +178,8 @@ impl<C: RaftTypeConfig> TailState<C> {
             }
             let Some(gone) = self.parts.pop_front() else { return };
             self.weight -= gone.weight();
-            // If the core made room, these entries may not be committed or applied yet. Their weight no longer counts.
+            // If the core made room, these entries may not be committed or applied yet. Their weight no
+            // longer counts.
             for mark in [&mut self.committed, &mut self.applied] {
                 mark.behind -= weight_of(&gone, mark.index..u64::MAX);
             }
@@ -208,8 +214,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         self.budget.tail_changed(before, inner.weight);
     }
 
-    /// Entries before `end` are flushed and are no longer needed in memory. They may be dropped, and no longer count in
-    /// the budget.
+    /// Entries before `end` are flushed and are no longer needed in memory. They may be dropped, and no
+    /// longer count in the budget.
     pub(crate) fn settle(&self, end: u64) {
         let mut inner = self.inner.lock();
         let before = inner.weight;
@@ -217,8 +223,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         self.budget.tail_changed(before, inner.weight);
     }
 
-    /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of them that every follower has,
-    /// except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]).
+    /// Called at the end of each turn. Settles the entries that are flushed and applied, and drops those of
+    /// them that every follower has, except for the newest ([`KEPT_BYTES`], [`KEPT_PARTS`]).
     pub(crate) fn advance(&self, reached: LogProgress) -> Backlog {
         let mut inner = self.inner.lock();
         let before = inner.weight;
@@ -268,7 +274,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         inner.settled.index = inner.settled.index.min(since);
     }
 
-    /// The log was purged up to `upto`. If it is empty now, as after an installed snapshot, the tail is emptied too.
+    /// The log was purged up to `upto`. If it is empty now, as after an installed snapshot, the tail is
+    /// emptied too.
     pub(crate) fn purge(&self, upto: LogIdOf<C>, log_end: u64) {
         let mut inner = self.inner.lock();
         inner.purged = Some(upto);
@@ -284,7 +291,8 @@ impl<C: RaftTypeConfig> Tail<C> {
         }
     }
 
-    /// The entries of `indexes` that are in memory. The first ones may be missing, because the tail drops old entries.
+    /// The entries of `indexes` that are in memory. The first ones may be missing, because the tail drops old
+    /// entries.
     pub(crate) fn suffix(&self, indexes: Range<u64>) -> EntryRange<C> {
         let inner = self.inner.lock();
         let mut found = EntryRange::empty();

@@ -1,5 +1,5 @@
-//! Leadership hooks: functions of the application that are called, in order, for every change of leadership that its
-//! node sees.
+//! Leadership hooks: functions of the application that are called, in order, for every change of leadership
+//! that its node sees.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -14,30 +14,30 @@ use tokio::sync::{mpsc, oneshot};
 
 /// A change of leadership, as this node sees it.
 ///
-/// `vote` is a fencing token, because a later leadership always has a greater vote. When the application acts on
-/// another system as the leader, it should send the vote with each request. The other system should refuse a vote that
-/// is smaller than one it has already seen. This is necessary because a leader that is cut off or paused does not know
-/// yet that another node leads.
+/// `vote` is a fencing token, because a later leadership always has a greater vote. When the application acts
+/// on another system as the leader, it should send the vote with each request. The other system should refuse
+/// a vote that is smaller than one it has already seen. This is necessary because a leader that is cut off or
+/// paused does not know yet that another node leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeadershipChange<C: RaftTypeConfig> {
-    /// The leader that this node knows has changed, or the same node leads under a new vote, or no leader is known.
-    /// This is reported at once, also if this node itself becomes the leader. It may then not have applied yet what
-    /// earlier leaders committed.
+    /// The leader that this node knows has changed, or the same node leads under a new vote, or no leader is
+    /// known. This is reported at once, also if this node itself becomes the leader. It may then not have
+    /// applied yet what earlier leaders committed.
     Changed {
         /// The new leader.
         leader: Option<C::NodeId>,
         /// The vote in force.
         vote: VoteOf<C>,
     },
-    /// This node leads, and has applied an entry of its own leadership. So a quorum has accepted it as the leader, and
-    /// its state machine has applied everything that earlier leaders committed. From now on, the application may act as
-    /// the leader.
+    /// This node leads, and has applied an entry of its own leadership. So a quorum has accepted it as the
+    /// leader, and its state machine has applied everything that earlier leaders committed. From now on, the
+    /// application may act as the leader.
     Gained {
         /// The vote under which this node leads.
         vote: VoteOf<C>,
     },
-    /// This node no longer leads under the vote for which `Gained` was reported, or it has stopped. Each `Gained` is
-    /// followed by one `Lost` before the next `Gained`.
+    /// This node no longer leads under the vote for which `Gained` was reported, or it has stopped. Each
+    /// `Gained` is followed by one `Lost` before the next `Gained`.
     Lost {
         /// The vote under which it led.
         vote: VoteOf<C>,
@@ -88,8 +88,8 @@ impl<C: RaftTypeConfig> LeaderView<C> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct UrgentMetrics<C: RaftTypeConfig> {
     view: LeaderView<C>,
-    /// This node's role while it knows no leader: it shows whether the node campaigns. Otherwise the role follows from
-    /// `view`.
+    /// This node's role while it knows no leader: it shows whether the node campaigns. Otherwise the role
+    /// follows from `view`.
     state: Option<ServerState>,
     membership: Option<LogIdOf<C>>,
     pub(crate) requires_token: bool,
@@ -108,9 +108,11 @@ impl<C: RaftTypeConfig> UrgentMetrics<C> {
     }
 }
 
-/// The hooks of a node. Each hook has a task of its own, so that a slow one delays neither the core nor other hooks.
+/// The hooks of a node. Each hook has a task of its own, so that a slow one delays neither the core nor other
+/// hooks.
 ///
-/// The lock is the standard one, because [`LeadershipGuard`] would not be `UnwindSafe` with that of `parking_lot`.
+/// The lock is the standard one, because [`LeadershipGuard`] would not be `UnwindSafe` with that of
+/// `parking_lot`.
 pub(crate) struct Hooks<C: RaftTypeConfig>(Mutex<HooksState<C>>);
 
 struct HooksState<C: RaftTypeConfig> {
@@ -118,8 +120,8 @@ struct HooksState<C: RaftTypeConfig> {
     /// The changes that wait for each hook. The queues have no limit, because leadership changes seldom.
     queues: LiteMap<u64, mpsc::UnboundedSender<LeadershipChange<C>>>,
     last_id: u64,
-    /// Each hook's task has a clone of this sender. At its end, the core waits until all clones are dropped. `None`:
-    /// the core has ended.
+    /// Each hook's task has a clone of this sender. At its end, the core waits until all clones are dropped.
+    /// `None`: the core has ended.
     using: Option<Arc<oneshot::Sender<Infallible>>>,
 }
 
@@ -145,8 +147,8 @@ impl<C: RaftTypeConfig> Hooks<C> {
         inner.view = now;
     }
 
-    /// The node has stopped. Reports to every hook that leadership is lost and that no leader is known, and then closes
-    /// the queues.
+    /// The node has stopped. Reports to every hook that leadership is lost and that no leader is known, and
+    /// then closes the queues.
     pub(crate) fn end(&self) {
         let vote = self.lock().view.vote;
         self.tell(LeaderView { leader: None, vote, gained: false });
@@ -192,7 +194,8 @@ impl<C: RaftTypeConfig> Hooks<C> {
     }
 }
 
-/// Removes a leadership hook when it is dropped. The hook is not called again, but a call that has begun is completed.
+/// Removes a leadership hook when it is dropped. The hook is not called again, but a call that has begun is
+/// completed.
 #[must_use = "the hook ends when this is dropped"]
 pub struct LeadershipGuard<C: RaftTypeConfig> {
     hooks: Weak<Hooks<C>>,

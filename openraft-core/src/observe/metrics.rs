@@ -24,7 +24,8 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     pub state: ServerState,
     /// The vote in force. It may not be durable yet.
     pub vote: VoteOf<C>,
-    /// Why this node gave up its last leadership. `None` if it leads, never led, or another leader replaced it.
+    /// Why this node gave up its last leadership. `None` if it leads, never led, or another leader replaced
+    /// it.
     pub stepped_down: Option<StepDown>,
     /// The leader that this node knows.
     pub current_leader: Option<C::NodeId>,
@@ -40,18 +41,18 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     pub snapshot: Option<LogIdOf<C>>,
     /// The last entry that was purged from the log.
     pub purged: Option<LogIdOf<C>>,
-    /// The first entry of the log whose stored copy is known to be damaged. The node gets it from the other members, and
-    /// applies nothing from there on before. Check its disk.
+    /// The first entry of the log whose stored copy is known to be damaged. The node gets it from the other
+    /// members, and applies nothing from there on before. Check its disk.
     pub damaged: Option<u64>,
     /// How many damaged entries of the log were repaired since the node was started.
     pub repaired_entries: u64,
     /// The membership in force.
     pub membership: Arc<StoredMembershipOf<C>>,
-    /// Whether this node knows that it was removed from its cluster: a committed membership does not contain it, or a
-    /// member told it so. It no longer takes part in anything, and its process may end.
+    /// Whether this node knows that it was removed from its cluster: a committed membership does not contain
+    /// it, or a member told it so. It no longer takes part in anything, and its process may end.
     pub removed: bool,
-    /// If this node is a member but takes no part in its cluster: the reason. The content of its directory is not what
-    /// the other nodes expect. [`Misfit`] says what to do.
+    /// If this node is a member but takes no part in its cluster: the reason. The content of its directory is
+    /// not what the other nodes expect. [`Misfit`] says what to do.
     pub misfit: Option<Misfit>,
     /// On the leader: the state of each follower.
     pub followers: BTreeMap<C::NodeId, FollowerMetrics<C>>,
@@ -107,9 +108,9 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
         metrics
     }
 
-    /// Updates what comes from the engine, except the membership. This happens several times for each write, so it allocates memory only
-    /// if the followers have changed.
-    /// `known_version` returns the newest cluster version that a follower is known to support.
+    /// Updates what comes from the engine, except the membership. This happens several times for each write,
+    /// so it allocates memory only if the followers have changed. `known_version` returns the newest cluster
+    /// version that a follower is known to support.
     pub(crate) fn update(
         &mut self,
         engine: &Engine<C::NodeId, C::Node>,
@@ -149,7 +150,8 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
 pub(crate) struct Updated {
     /// Whether any value has changed.
     pub(crate) changed: bool,
-    /// Whether the node was removed or takes no part, or which followers do not answer: see [`Sleepers::revision`](crate::Sleepers::revision).
+    /// Whether the node was removed or takes no part, or which followers do not answer: see
+    /// [`Sleepers::revision`](crate::Sleepers::revision).
     pub(crate) revised: bool,
 }
 
@@ -199,8 +201,8 @@ pub enum WaitError<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Wait<C> {
-    /// Waits until `condition` returns true for the metrics, and returns them. `what` describes the condition in the
-    /// error.
+    /// Waits until `condition` returns true for the metrics, and returns them. `what` describes the condition
+    /// in the error.
     ///
     /// # Errors
     /// If the condition is not met in time, or the node stops.

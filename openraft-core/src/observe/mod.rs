@@ -1,5 +1,5 @@
-//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, the `role_log`, `write_spans`
-//! and `write_times`, a differing `state_hash`, and a `snapshot_failure`.
+//! What a node shows of itself to applications and operators: its `metrics`, changes of `leadership`, the
+//! `role_log`, `write_spans` and `write_times`, a differing `state_hash`, and a `snapshot_failure`.
 
 pub(crate) mod leadership;
 pub(crate) mod metrics;

@@ -1,4 +1,5 @@
-//! Logs the changes of a node's role. Nothing here is generic, so it is compiled once and not for each application.
+//! Logs the changes of a node's role. Nothing here is generic, so it is compiled once and not for each
+//! application.
 
 use std::fmt::Display;
 

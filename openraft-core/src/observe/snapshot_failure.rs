@@ -5,7 +5,8 @@ use std::sync::Arc;
 use openraft_adapters::StorageError;
 use parking_lot::Mutex;
 
-/// The last snapshot that a node began to build or to install has failed. The node goes on without it, and cannot purge its log.
+/// The last snapshot that a node began to build or to install has failed. The node goes on without it, and
+/// cannot purge its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotFailure {
@@ -15,7 +16,8 @@ pub struct SnapshotFailure {
     pub cause: String,
 }
 
-/// Shared by the core and its handles. The value is in a box, because a node may have thousands of groups without one.
+/// Shared by the core and its handles. The value is in a box, because a node may have thousands of groups
+/// without one.
 #[derive(Clone, Default)]
 pub(crate) struct LastSnapshot(Arc<Mutex<Option<Box<SnapshotFailure>>>>);
 

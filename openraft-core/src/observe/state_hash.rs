@@ -1,15 +1,16 @@
 //! State hashes: detect a state machine whose `apply` is not deterministic.
 //!
-//! Every node hashes its state at the same indexes. The leader sends its latest hash with its heartbeats. A follower
-//! keeps its own last few hashes and the leader's, and compares those of the same index. A difference stops no node:
-//! only the author of the application can find out which state is correct.
+//! Every node hashes its state at the same indexes. The leader sends its latest hash with its heartbeats. A
+//! follower keeps its own last few hashes and the leader's, and compares those of the same index. A
+//! difference stops no node: only the author of the application can find out which state is correct.
 
 use std::collections::VecDeque;
 
 use openraft_adapters::RaftTypeConfig;
 use openraft_engine::StateHash;
 
-/// How many hashes of each side are kept. A follower that is further behind compares nothing until it has caught up.
+/// How many hashes of each side are kept. A follower that is further behind compares nothing until it has
+/// caught up.
 const KEPT_MAX: usize = 16;
 
 /// Two nodes that applied the same entries are in different states.

@@ -1,7 +1,8 @@
-//! `WriteSpans`: a span for each write on its way through this node, with which one can follow the write over all nodes by its log
-//! id. `docs/monitoring.md` shows how.
+//! `WriteSpans`: a span for each write on its way through this node, with which one can follow the write over
+//! all nodes by its log id. `docs/monitoring.md` shows how.
 //!
-//! The spans have a target of their own. While nobody wants them, they cost one comparison for each batch of entries.
+//! The spans have a target of their own. While nobody wants them, they cost one comparison for each batch of
+//! entries.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,7 +10,8 @@ use std::fmt::Display;
 use openraft_adapters::{EntryRange, RaftTypeConfig};
 use tracing::{Level, Span};
 
-/// The spans of the writes that are in this node's log and not applied yet. Empty while no subscriber wants them.
+/// The spans of the writes that are in this node's log and not applied yet. Empty while no subscriber wants
+/// them.
 #[derive(Default)]
 pub(crate) struct WriteSpans(Option<Box<Spans>>);
 
@@ -17,7 +19,8 @@ pub(crate) struct WriteSpans(Option<Box<Spans>>);
 struct Spans {
     /// By index.
     open: BTreeMap<u64, Span>,
-    /// Before these indexes, it was already reported that the writes are durable, and that they are committed.
+    /// Before these indexes, it was already reported that the writes are durable, and that they are
+    /// committed.
     durable: u64,
     committed: u64,
 }

@@ -11,7 +11,8 @@ use openraft_engine::Timestamp;
 const SHORTEST: Duration = Duration::from_micros(100);
 const LIMITS: usize = 18;
 
-/// How long the writes took that this node has proposed as the leader. See [`Raft::write_times`](crate::Raft::write_times).
+/// How long the writes took that this node has proposed as the leader. See
+/// [`Raft::write_times`](crate::Raft::write_times).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteTimes {
     /// From the proposal to the moment when the leader knew that a quorum had the write.
@@ -23,7 +24,8 @@ pub struct WriteTimes {
 /// Writes, counted by how long something took.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeCounts {
-    /// How many took up to this time, and longer than the time before it. The last limit is [`Duration::MAX`].
+    /// How many took up to this time, and longer than the time before it. The last limit is
+    /// [`Duration::MAX`].
     pub counts: Vec<(Duration, u64)>,
     /// All these times together.
     pub sum: Duration,
@@ -97,7 +99,8 @@ impl Stopwatch {
         }
     }
 
-    /// This node no longer leads, so that others may replace its entries; or it is idle, and gives back the memory.
+    /// This node no longer leads, so that others may replace its entries; or it is idle, and gives back the
+    /// memory.
     pub(crate) fn stop(&mut self) {
         (self.proposed, self.committed) = (VecDeque::new(), VecDeque::new());
     }

@@ -1,5 +1,5 @@
-//! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state from another member if the own snapshot is
-//! damaged. Then the core and its handle are put together.
+//! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state
+//! from another member if the own snapshot is damaged. Then the core and its handle are put together.
 
 pub(crate) mod options;
 mod recover;
@@ -37,22 +37,23 @@ use recover::{membership_at, recover};
 use restore::{Restoring, lacks_its_state};
 
 impl<C: RaftTypeConfig> Raft<C> {
-    /// Starts a node with what its log store and state machine contain. If they are empty, the node belongs to no
-    /// cluster yet: it waits until it is [initialised](Raft::initialize) or until a leader sends it a message.
-    /// If its snapshot is damaged or missing, this returns only when another member has sent one.
+    /// Starts a node with what its log store and state machine contain. If they are empty, the node belongs
+    /// to no cluster yet: it waits until it is [initialised](Raft::initialize) or until a leader sends it a
+    /// message. If its snapshot is damaged or missing, this returns only when another member has sent one.
     ///
     /// # Errors
-    /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two do not
-    /// fit together. Then nothing was written.
+    /// If the configuration is not valid, if the log store or the state machine cannot be read, or if the two
+    /// do not fit together. Then nothing was written.
     pub async fn start(parts: RaftParts<C>) -> Result<Raft<C>, StartError<C>> {
         Self::start_with(parts, StartOptions::default()).await
     }
 
-    /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first sends to `waiting` why
-    /// the node's own state cannot be restored. Nothing is sent in other starts.
+    /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first
+    /// sends to `waiting` why the node's own state cannot be restored. Nothing is sent in other starts.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` has the text of the error, followed by why.
+    /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` has the text of the
+    /// error, followed by why.
     pub async fn start_reporting(
         parts: RaftParts<C>,
         waiting: watch::Sender<String>,
@@ -60,7 +61,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         Self::start_with(parts, StartOptions::default().report_waiting(waiting)).await
     }
 
-    /// Like [`start`](Raft::start), for one of several groups on this node, which share the memory of `budget`.
+    /// Like [`start`](Raft::start), for one of several groups on this node, which share the memory of
+    /// `budget`.
     ///
     /// # Errors
     /// Like [`start`](Raft::start).
@@ -68,8 +70,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         Self::start_with(parts, StartOptions::default().budget(budget)).await
     }
 
-    /// Like [`start_sharing`](Raft::start_sharing), and the group sleeps while it has nothing to do: it has no task then, and takes
-    /// little memory. For this, [`Config::rest_ms`](crate::Config::rest_ms) must be set.
+    /// Like [`start_sharing`](Raft::start_sharing), and the group sleeps while it has nothing to do: it has
+    /// no task then, and takes little memory. For this, [`Config::rest_ms`](crate::Config::rest_ms) must be
+    /// set.
     ///
     /// # Errors
     /// Like [`start`](Raft::start).
@@ -81,8 +84,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         Self::start_with(parts, StartOptions::default().budget(budget).sleepers(sleepers)).await
     }
 
-    /// Like [`start_group`](Raft::start_group), but if the replica has lost its snapshot, it asks each other member only once. Use
-    /// this if the node serves its peers only after all its groups have started. Otherwise nodes could wait for each other.
+    /// Like [`start_group`](Raft::start_group), but if the replica has lost its snapshot, it asks each other
+    /// member only once. Use this if the node serves its peers only after all its groups have started.
+    /// Otherwise nodes could wait for each other.
     ///
     /// # Errors
     /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`].
@@ -98,7 +102,8 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Like [`start`](Raft::start), with `options`. The other ways to start are short for this one.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] with [`StartOptions::ask_for_snapshot_once`].
+    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] with
+    /// [`StartOptions::ask_for_snapshot_once`].
     pub async fn start_with(parts: RaftParts<C>, options: StartOptions) -> Result<Raft<C>, StartError<C>> {
         let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
@@ -133,8 +138,8 @@ impl<C: RaftTypeConfig> Raft<C> {
             if was_a_member {
                 return Err(StartError::OtherStore { me });
             }
-            // This node was removed and added again with a new store, but its log does not yet reach the entry that
-            // adds it.
+            // This node was removed and added again with a new store, but its log does not yet reach the
+            // entry that adds it.
             tracing::info!(id = %me.node_id, "the log names an earlier store of this node; waiting for newer entries");
         }
 

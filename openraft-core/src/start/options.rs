@@ -8,8 +8,8 @@ use crate::{SharedBudget, Sleepers};
 /// The default lag of spare followers if the log is in memory.
 pub(super) const SPARE_FOLLOWER_LAG_MS: u64 = 10;
 
-/// How a node is [started](crate::Raft::start_with). Begin with the default, which is that of [`Raft::start`](crate::Raft::start),
-/// and change what must be different.
+/// How a node is [started](crate::Raft::start_with). Begin with the default, which is that of
+/// [`Raft::start`](crate::Raft::start), and change what must be different.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
@@ -33,30 +33,33 @@ impl StartOptions {
     }
 
     /// The group sleeps while it has nothing to do: it has no task then, and takes little memory. For this,
-    /// [`Config::rest_ms`](crate::Config::rest_ms) must be set. Its campaigns and heartbeats count in the limits of `sleepers`.
+    /// [`Config::rest_ms`](crate::Config::rest_ms) must be set. Its campaigns and heartbeats count in the
+    /// limits of `sleepers`.
     pub fn sleepers(self, sleepers: &Sleepers) -> Self {
         Self { sleepers: Some(sleepers.clone()), ..self }
     }
 
-    /// If the node has lost its snapshot, it says why in `waiting`, as in [`Raft::start_reporting`](crate::Raft::start_reporting).
-    /// This replaces [`ask_for_snapshot_once`](Self::ask_for_snapshot_once).
+    /// If the node has lost its snapshot, it says why in `waiting`, as in
+    /// [`Raft::start_reporting`](crate::Raft::start_reporting). This replaces
+    /// [`ask_for_snapshot_once`](Self::ask_for_snapshot_once).
     pub fn report_waiting(self, waiting: watch::Sender<String>) -> Self {
         Self { ask: Ask::UntilOneSends(Some(waiting)), ..self }
     }
 
     /// If the node has lost its snapshot, it asks each other member only once, as in
-    /// [`Raft::try_start_group`](crate::Raft::try_start_group). This replaces [`report_waiting`](Self::report_waiting).
+    /// [`Raft::try_start_group`](crate::Raft::try_start_group). This replaces
+    /// [`report_waiting`](Self::report_waiting).
     pub fn ask_for_snapshot_once(self) -> Self {
         Self { ask: Ask::Once, ..self }
     }
 
-    /// How long a busy leader may keep entries from the followers that its quorum does not need, in milliseconds. They
-    /// then get several batches in one append, which saves messages and syncs. But until then, acknowledged writes are on a bare
-    /// majority. With 0, every follower gets every batch at once.
+    /// How long a busy leader may keep entries from the followers that its quorum does not need, in
+    /// milliseconds. They then get several batches in one append, which saves messages and syncs. But until
+    /// then, acknowledged writes are on a bare majority. With 0, every follower gets every batch at once.
     ///
-    /// Default 0 if the log [is on a disk](openraft_adapters::RaftLogStorage::is_on_disk), else 10.
-    /// The lag is never more than `heartbeat_interval_ms`. On a node above its [limit on heartbeats](Sleepers::with_limits), any lag
-    /// but 0 becomes that long.
+    /// Default 0 if the log [is on a disk](openraft_adapters::RaftLogStorage::is_on_disk), else 10. The lag
+    /// is never more than `heartbeat_interval_ms`. On a node above its [limit on
+    /// heartbeats](Sleepers::with_limits), any lag but 0 becomes that long.
     pub fn spare_follower_lag_ms(self, lag_ms: u64) -> Self {
         Self { spare_follower_lag_ms: Some(lag_ms), ..self }
     }

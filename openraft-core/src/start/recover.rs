@@ -32,8 +32,8 @@ pub(super) async fn recover<C: RaftTypeConfig>(
     if let Some(applied) = applied
         && let Some(logged) = ids.get(applied.index).filter(|logged| *logged != applied)
     {
-        // After a crash between the installation of a snapshot and the purge, the log may still have the entries that the
-        // snapshot has replaced. Those were never committed.
+        // After a crash between the installation of a snapshot and the purge, the log may still have the
+        // entries that the snapshot has replaced. Those were never committed.
         let committed = found.committed.filter(|hint| ids.holds(hint));
         if covered != Some(applied) || applied.index < committed.max(found.purged).next_index() {
             return Err(StartError::ForeignState { applied, logged });
@@ -63,9 +63,10 @@ const SCAN_BYTES: u64 = 1 << 20;
 
 /// The membership in force at the last applied entry.
 ///
-/// The log store knows its last two memberships without a search. If both came after the last applied entry, an earlier
-/// one may be in force there. To find it, this reads the entries between the snapshot and the last applied one.
-/// `None`: one of those is damaged. The earlier of the last two memberships is committed, so it will be applied soon.
+/// The log store knows its last two memberships without a search. If both came after the last applied entry,
+/// an earlier one may be in force there. To find it, this reads the entries between the snapshot and the last
+/// applied one. `None`: one of those is damaged. The earlier of the last two memberships is committed, so it
+/// will be applied soon.
 pub(super) async fn membership_at<C: RaftTypeConfig>(
     found: &RestartState<C::NodeId, C::Node>,
     log: &dyn RaftLogStorage<C>,
@@ -74,8 +75,8 @@ pub(super) async fn membership_at<C: RaftTypeConfig>(
     let covered = snapshot.and_then(|meta| meta.last_log_id).next_index();
     let end = found.applied.next_index();
     let is_applied = |stored: &StoredMembershipOf<C>| stored.log_id.next_index() <= end;
-    // The log counts only behind the snapshot. An installed snapshot may have replaced it, and the engine has not dropped
-    // it yet: then it may state a membership that was never committed.
+    // The log counts only behind the snapshot. An installed snapshot may have replaced it, and the engine has
+    // not dropped it yet: then it may state a membership that was never committed.
     let logged = found.memberships.iter().rfind(|stored| is_applied(stored));
     let logged = logged.filter(|stored| stored.log_id.next_index() > covered);
     let mut membership = logged.or(snapshot.map(|meta| &meta.membership)).cloned().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! The start of a node whose state cannot be restored, because its snapshot is damaged or missing: it takes over the snapshot
-//! of another member.
+//! The start of a node whose state cannot be restored, because its snapshot is damaged or missing: it takes
+//! over the snapshot of another member.
 //!
-//! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a leader. Until the
-//! node has one, it takes no part in its cluster.
+//! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a
+//! leader. Until the node has one, it takes no part in its cluster.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ pub(super) fn lacks_its_state<C: RaftTypeConfig>(error: &StartError<C>) -> bool 
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     Once,
-    /// The channel gets the reason for the wait. If all members refuse, it then gets the error, followed by one of their reasons.
+    /// The channel gets the reason for the wait. If all members refuse, it then gets the error, followed by
+    /// one of their reasons.
     UntilOneSends(Option<watch::Sender<String>>),
 }
 
@@ -52,8 +53,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     /// Installs the snapshot of another member.
     ///
     /// # Errors
-    /// `cause`, if this node knows no other member, or if all of them refuse. An error too if they have contradicted its
-    /// committed entries: their state may be the wrong one. With [`Ask::Once`], also
+    /// `cause`, if this node knows no other member, or if all of them refuse. An error too if they have
+    /// contradicted its committed entries: their state may be the wrong one. With [`Ask::Once`], also
     /// [`StartError::NoSnapshotYet`].
     pub(super) async fn take_over(
         &self,
@@ -80,7 +81,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             .as_ref()
             .and_then(|meta| meta.last_log_id)
             .filter(|last| last.index >= found.purged.next_index() && !log_ids(&found).holds(last));
-        // If the log was dropped for it, the snapshot was this node's only copy of entries that it has acknowledged.
+        // If the log was dropped for it, the snapshot was this node's only copy of entries that it has
+        // acknowledged.
         let is_dropped = found.last_log_id == found.purged;
         let covers = installed.filter(|_| is_dropped).or(found.purged).next_index();
         // A log that was replaced may state memberships that were never committed.

@@ -1,4 +1,5 @@
-//! The task of one follower on virtual time, against a peer, a log and a snapshot that do what each test says.
+//! The task of one follower on virtual time, against a peer, a log and a snapshot that do what each test
+//! says.
 
 mod control;
 mod pipeline;

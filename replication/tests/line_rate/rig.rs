@@ -363,7 +363,8 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// A task whose leader has `entries` entries of its own term, all in memory. The task has had no update yet.
+    /// A task whose leader has `entries` entries of its own term, all in memory. The task has had no update
+    /// yet.
     pub(crate) fn new(entries: u64) -> Self {
         Self::with((0..entries).map(id).collect(), config())
     }
@@ -468,8 +469,8 @@ impl Rig {
         self.settle().await;
     }
 
-    /// Tells the task of entries up to the log's end and breaks the stream before any is answered, until the follower
-    /// is asked again.
+    /// Tells the task of entries up to the log's end and breaks the stream before any is answered, until the
+    /// follower is asked again.
     pub(crate) async fn break_stream_while_sending(&self) {
         let last = self.leader.log().ids.last().copied();
         self.update(|update| update.last = last).await;

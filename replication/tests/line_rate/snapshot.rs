@@ -8,8 +8,8 @@ fn matched(index: u64) -> AppendResult<u64> {
     AppendResult::Matched(Some(id(index)))
 }
 
-/// A rig whose log begins at 20 and whose snapshot ends with 24, for a follower that holds the log up to 9. The task
-/// has learnt that.
+/// A rig whose log begins at 20 and whose snapshot ends with 24, for a follower that holds the log up to 9.
+/// The task has learnt that.
 async fn behind(snapshot_mode: Mode) -> Rig {
     let rig = Rig::replicating(10).await;
     *rig.snapshots.last.lock().expect("not poisoned") = Some(id(24));

@@ -1,7 +1,7 @@
 //! `Database`: sled, opened in the store's directory or from a copy of its files.
 //!
-//! sled writes whenever it opens: it overwrites the rest of its newest segment, and stores its page table. So a directory that
-//! must not change, or has no room, is read from a copy.
+//! sled writes whenever it opens: it overwrites the rest of its newest segment, and stores its page table. So
+//! a directory that must not change, or has no room, is read from a copy.
 
 use std::fs::{self, File};
 use std::io;
@@ -50,8 +50,8 @@ impl Database {
         Ok(database)
     }
 
-    /// Opens a private copy of the database in `dir`. The copy loses its name at once, so that a killed process leaves none
-    /// behind: sled needs only the file that it has open.
+    /// Opens a private copy of the database in `dir`. The copy loses its name at once, so that a killed
+    /// process leaves none behind: sled needs only the file that it has open.
     pub(crate) fn open_copy(dir: &Path, sizes: Sizes) -> Result<Self, OpenError> {
         let failed = |e| OpenError::io(dir, "copying its database", e);
         let wanted = |name: &str| names::is_of_sled(name) && !names::is_half_written(name);
@@ -92,8 +92,8 @@ impl Deref for Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // sled syncs again when it is dropped, and panics if that fails. This can happen after a failed barrier.
-        // Nothing depends on this sync, and the callers already have the error of the barrier.
+        // sled syncs again when it is dropped, and panics if that fails. This can happen after a failed
+        // barrier. Nothing depends on this sync, and the callers already have the error of the barrier.
         let db = self.db.take();
         if catch_unwind(AssertUnwindSafe(|| drop(db))).is_err() {
             tracing::error!(dir = %self.dir.display(), "sled panicked while it was closed");
@@ -112,8 +112,8 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenErr
         .print_profile_on_drop(false);
     let mut tries = REOPEN_TRIES;
     loop {
-        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they close an
-        // earlier handle.
+        // This process holds the directory's lock. So only its own threads can hold sled's lock, while they
+        // close an earlier handle.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
             Ok(Ok(db)) => return Ok(db),
             Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
@@ -142,8 +142,9 @@ pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Makes the next reads of the store's files ask the device, and reads sled's log once. If a read fails while sled opens it,
-/// sled takes the whole segment for an unfinished write and overwrites it, with all values in it.
+/// Makes the next reads of the store's files ask the device, and reads sled's log once. If a read fails while
+/// sled opens it, sled takes the whole segment for an unfinished write and overwrites it, with all values in
+/// it.
 pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
     let forget =
         |path: &PathBuf| if path.is_file() { forget_cached(&File::open(path)?, path) } else { Ok(()) };

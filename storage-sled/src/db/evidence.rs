@@ -1,10 +1,11 @@
 //! The evidence of how far sled's log has come: a file beside it with the number of batches that are durable.
 //!
-//! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So the number is
-//! never ahead of a sound database, whenever the power fails, and never behind what a caller was told.
+//! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So
+//! the number is never ahead of a sound database, whenever the power fails, and never behind what a caller
+//! was told.
 //!
-//! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins with the number (8
-//! bytes, little-endian), sealed like a value of sled.
+//! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins
+//! with the number (8 bytes, little-endian), sealed like a value of sled.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -52,7 +53,8 @@ pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
 }
 
 impl Evidence {
-    /// Replaces the file. This is durable when it returns, but not atomic: nothing may depend on the old file.
+    /// Replaces the file. This is durable when it returns, but not atomic: nothing may depend on the old
+    /// file.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path, batches: u64) -> io::Result<Self> {
         let mut file = disk.create(&dir.join(EVIDENCE), None)?;
         file.write_at(&encode(batches).repeat(2), 0)?;

@@ -1,11 +1,12 @@
 //! The format of the database: its keys, and its values with a version and a checksum.
 //!
-//! A key has one byte for the kind of the value, then the group and other numbers. They are big-endian, so that sled
-//! sorts the keys by these numbers. Small values that change in every round have other kinds than entries and snapshot
-//! chunks. So they are in other leaves of sled's tree, and a new vote does not rewrite a leaf with much data.
+//! A key has one byte for the kind of the value, then the group and other numbers. They are big-endian, so
+//! that sled sorts the keys by these numbers. Small values that change in every round have other kinds than
+//! entries and snapshot chunks. So they are in other leaves of sled's tree, and a new vote does not rewrite a
+//! leaf with much data.
 //!
-//! A value has the format version (1 byte), a CRC-32 of key, version and body (4 bytes, little-endian), and the body.
-//! The checksum includes the key, so that a value under a wrong key is detected.
+//! A value has the format version (1 byte), a CRC-32 of key, version and body (4 bytes, little-endian), and
+//! the body. The checksum includes the key, so that a value under a wrong key is detected.
 
 use openraft_adapters::codec;
 use serde::Serialize;
@@ -73,7 +74,8 @@ pub(crate) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Damage
     let (crc, body) = rest.split_first_chunk::<4>().ok_or(Damage::Short)?;
     let stored = u32::from_le_bytes(*crc);
     let computed = checksum(key, version, body);
-    // Check the checksum first: a damaged version byte must not be reported as the version of a newer release.
+    // Check the checksum first: a damaged version byte must not be reported as the version of a newer
+    // release.
     if stored != computed {
         return Err(Damage::Checksum { stored, computed });
     }

@@ -17,8 +17,8 @@ pub struct SledMetrics {
     pub payload_bytes: u64,
     /// By how many bytes sled's log has grown. Divided by `payload_bytes`, this is the write amplification.
     pub log_bytes: u64,
-    /// By how many bytes sled's log has grown between two `fdatasync` calls, at most. It must be less than the segment
-    /// size.
+    /// By how many bytes sled's log has grown between two `fdatasync` calls, at most. It must be less than
+    /// the segment size.
     pub log_bytes_between_barriers_max: u64,
 }
 

@@ -4,7 +4,8 @@
 //! - `format`: keys, and values with checksums.
 //! - `queue`, `writer`: the queue of writes, and the thread that carries them out. `metrics`: its counters.
 //! - `shared`: what the handles of a store share with that thread.
-//! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is behind.
+//! - `tally`, `evidence`: a count of sled's batches in sled, and one beside it. They show a database that is
+//!   behind.
 //! - `notes`: the application's notes.
 //! - `old_data`: what an upgrade has left in sled.
 

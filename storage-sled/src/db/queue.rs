@@ -12,7 +12,8 @@ pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 /// A write, by kind.
 pub(crate) enum Work {
-    /// Keys that are written atomically. Together they have at most [`Limits::batch_bytes`](crate::db::shared::Limits).
+    /// Keys that are written atomically. Together they have at most
+    /// [`Limits::batch_bytes`](crate::db::shared::Limits).
     Keys(Vec<Write>),
     /// Removes the logs and snapshots that an earlier release kept in sled, when there is nothing else to do.
     RemoveOldData,
@@ -98,7 +99,8 @@ impl Queue {
         Pending(receiver)
     }
 
-    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes` together.
+    /// Takes writes from the front of the queue: at least one, and at most `count` with at most `bytes`
+    /// together.
     pub(crate) fn take(&self, bytes: u64, count: usize, when_empty: WhenEmpty) -> Taken {
         let mut state = self.state.lock();
         while state.items.is_empty() {

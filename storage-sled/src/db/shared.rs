@@ -1,4 +1,5 @@
-//! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the queue.
+//! `SharedStore`: the values that the handles of a store share with its writer, such as the database and the
+//! queue.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,16 +20,17 @@ use crate::directory::names::DB;
 
 /// Sizes that depend on sled's segment size.
 ///
-/// If a page is larger than a quarter of a segment, sled moves it from its log into a file in `blobs/`, which it never
-/// syncs. So pages must stay smaller. A leaf of sled's tree has at most 17 items before it is split, and about 20 after
-/// a merge. With values of a 128th of a segment, the largest leaf has about an eighth of a segment.
+/// If a page is larger than a quarter of a segment, sled moves it from its log into a file in `blobs/`, which
+/// it never syncs. So pages must stay smaller. A leaf of sled's tree has at most 17 items before it is split,
+/// and about 20 after a merge. With values of a 128th of a segment, the largest leaf has about an eighth of a
+/// segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// The most bytes of content in one value.
     pub(crate) part_bytes: usize,
-    /// When an atomic batch has this many bytes, it is written. Its last value may exceed this size. sled writes
-    /// several times as much to its log, because it also rewrites leaves that fill and split: at most a third of a
-    /// segment was seen.
+    /// When an atomic batch has this many bytes, it is written. Its last value may exceed this size. sled
+    /// writes several times as much to its log, because it also rewrites leaves that fill and split: at most
+    /// a third of a segment was seen.
     pub(crate) batch_bytes: usize,
     /// The most keys in one atomic batch.
     pub(crate) batch_keys: usize,
@@ -49,8 +51,8 @@ impl Limits {
         }
     }
 
-    /// The room on the disk that must be left before anything is written: sled never recovers from an error of the disk. Between
-    /// two looks it writes a segment at most, and begins the next one.
+    /// The room on the disk that must be left before anything is written: sled never recovers from an error
+    /// of the disk. Between two looks it writes a segment at most, and begins the next one.
     pub(crate) fn room_needed(&self) -> u64 {
         self.segment_bytes + 2 * self.barrier_bytes
     }
@@ -112,8 +114,9 @@ impl SharedStore {
         self.frozen.map_or(Ok(()), |frozen| Err(frozen.refusal(&self.dir)))
     }
 
-    /// Must be called before anything is written that contains `version`. It changes the marker, so that releases which
-    /// do not know this version refuse to open the directory. The marker is durable when this returns.
+    /// Must be called before anything is written that contains `version`. It changes the marker, so that
+    /// releases which do not know this version refuse to open the directory. The marker is durable when this
+    /// returns.
     pub(crate) fn prepare_for(&self, version: ClusterVersion) -> Result<(), StorageError> {
         let Some(raised) = self.marker().raised_for(version) else { return Ok(()) };
         let format = raised.format;
@@ -140,10 +143,11 @@ impl SharedStore {
         Ok(())
     }
 
-    /// How many bytes sled has written to its log, as sled counts them. It never decreases. It is exact after a flush.
+    /// How many bytes sled has written to its log, as sled counts them. It never decreases. It is exact after
+    /// a flush.
     pub(crate) fn position(&self) -> u64 {
-        // This function of sled is public, but not documented. If another version of sled counts something else, the
-        // tests that count barriers, and the bytes between them, fail.
+        // This function of sled is public, but not documented. If another version of sled counts something
+        // else, the tests that count barriers, and the bytes between them, fail.
         u64::try_from(self.db().context.pagecache.log.stable_offset()).unwrap_or(0)
     }
 
@@ -157,7 +161,8 @@ impl SharedStore {
         disk::room(&self.dir)
     }
 
-    /// Blocks until `room` says that the disk has `needed` bytes. It fails only if the store is closed meanwhile.
+    /// Blocks until `room` says that the disk has `needed` bytes. It fails only if the store is closed
+    /// meanwhile.
     pub(crate) fn wait_for_room(&self, room: fn(&Path) -> u64, needed: u64) -> Result<(), StorageError> {
         let mut told = false;
         while room(&self.dir) < needed {

@@ -1,15 +1,17 @@
-//! The tally: one value in sled that says how many batches have changed the database, and what it must hold after them.
+//! The tally: one value in sled that says how many batches have changed the database, and what it must hold
+//! after them.
 //!
-//! sled takes a damaged record for the end of its log, and a segment with a damaged head for a free one. It opens without them,
-//! and says nothing. In the first case the tally is behind the `evidence`; in the second, it does not match the values.
+//! sled takes a damaged record for the end of its log, and a segment with a damaged head for a free one. It
+//! opens without them, and says nothing. In the first case the tally is behind the `evidence`; in the second,
+//! it does not match the values.
 
 use serde::{Deserialize, Serialize};
 
 use super::format;
 use super::queue::Write;
 
-/// Each batch that changes a value which counts writes the tally too, so no crash separates them. Logs and snapshots of earlier
-/// formats do not count.
+/// Each batch that changes a value which counts writes the tally too, so no crash separates them. Logs and
+/// snapshots of earlier formats do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally {
     pub(crate) batches: u64,
@@ -55,7 +57,8 @@ impl Tally {
         }
     }
 
-    /// Counts a batch that is about to change `db`. Returns whether it changes a value that counts. Each key must occur once.
+    /// Counts a batch that is about to change `db`. Returns whether it changes a value that counts. Each key
+    /// must occur once.
     pub(crate) fn count(&mut self, db: &sled::Db, batch: &[Write]) -> Result<bool, sled::Error> {
         let mut counts = false;
         for (key, value) in batch.iter().filter(|(key, _)| key.as_slice() < format::TALLY) {

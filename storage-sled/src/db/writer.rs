@@ -1,21 +1,22 @@
 //! The writer: the only thread that changes the database.
 //!
-//! It works in rounds. In each round, it takes the writes that wait, and passes them to sled in atomic batches. Then it
-//! calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`, and completes the writes in order.
+//! It works in rounds. In each round, it takes the writes that wait, and passes them to sled in atomic
+//! batches. Then it calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`,
+//! and completes the writes in order.
 //!
-//! **At most one segment is written between two barriers.** sled depends on this after a power failure, in two ways.
-//! First, it overwrites a freed segment as soon as the segment with the moved data was synced, but only with sled's own
-//! sync, which is weaker than the barrier. Second, when sled recovers, it looks for incomplete writes only in the last
-//! segments, which it finds with the header of the newest one. So the writer divides a round into batches of a 32nd of
-//! a segment. After each batch it reads how much sled's log has grown. If this is more than an eighth of a segment, a
-//! barrier comes before the next batch. [`SledMetrics::log_bytes_between_barriers_max`](crate::SledMetrics) shows the
-//! greatest growth so far.
+//! **At most one segment is written between two barriers.** sled depends on this after a power failure, in
+//! two ways. First, it overwrites a freed segment as soon as the segment with the moved data was synced, but
+//! only with sled's own sync, which is weaker than the barrier. Second, when sled recovers, it looks for
+//! incomplete writes only in the last segments, which it finds with the header of the newest one. So the
+//! writer divides a round into batches of a 32nd of a segment. After each batch it reads how much sled's log
+//! has grown. If this is more than an eighth of a segment, a barrier comes before the next batch.
+//! [`SledMetrics::log_bytes_between_barriers_max`](crate::SledMetrics) shows the greatest growth so far.
 //!
 //! **While the disk has little room, nothing is written.** sled never recovers from a write that finds none.
 //!
-//! **After a failure, nothing more is written,** because the system may treat a page that could not be written as
-//! clean, and then a second sync succeeds without writing it. All writes that wait, and all later ones, fail with the
-//! first cause.
+//! **After a failure, nothing more is written,** because the system may treat a page that could not be
+//! written as clean, and then a second sync succeeds without writing it. All writes that wait, and all later
+//! ones, fail with the first cause.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -32,7 +33,8 @@ use super::tally::Tally;
 use super::{format, old_data};
 use crate::directory::{disk, names};
 
-/// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for the last.
+/// The most bytes, and the most submissions, in one round. They limit how long the first submission waits for
+/// the last.
 const ROUND_BYTES: u64 = 2 << 20;
 const ROUND_SUBMISSIONS: usize = 4096;
 
@@ -40,8 +42,8 @@ const ROUND_SUBMISSIONS: usize = 4096;
 #[derive(Default)]
 struct WriteSet {
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The size of all keys and values that were put or removed, also of those that were replaced later. Removed values
-    /// count too: to remove a value, sled rewrites as much of its tree as to insert it.
+    /// The size of all keys and values that were put or removed, also of those that were replaced later.
+    /// Removed values count too: to remove a value, sled rewrites as much of its tree as to insert it.
     bytes: usize,
 }
 
@@ -70,10 +72,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Makes everything in the database durable. This is always necessary: if an earlier process was killed, some of its data
-    /// may be only in the page cache, and from now on this data counts as stored.
+    /// Makes everything in the database durable. This is always necessary: if an earlier process was killed,
+    /// some of its data may be only in the page cache, and from now on this data counts as stored.
     ///
-    /// `latest` is the evidence with which the database agrees. Without it, tally and evidence begin anew with what the database holds.
+    /// `latest` is the evidence with which the database agrees. Without it, tally and evidence begin anew
+    /// with what the database holds.
     pub(crate) fn open(shared: Arc<SharedStore>, latest: Option<Latest>) -> Result<Self, StorageError> {
         let (db, disk, dir) = (shared.db(), &*shared.disk, &shared.dir);
         let failed = |cause| StorageError::new(format!("writing to {}", shared.file()), &cause);
@@ -123,7 +126,8 @@ impl Writer {
         completions.into_iter().for_each(|completion| complete(completion, result.clone()));
     }
 
-    /// Carries out `step`, unless the store has failed before. If `step` fails or panics, the store has failed.
+    /// Carries out `step`, unless the store has failed before. If `step` fails or panics, the store has
+    /// failed.
     fn unless_failed<R>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<R, StorageError>,
@@ -165,8 +169,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a part of the logs and snapshots that are still in sled. No caller waits for this, so it needs no barrier. Returns whether
-    /// there may be more.
+    /// Removes a part of the logs and snapshots that are still in sled. No caller waits for this, so it needs
+    /// no barrier. Returns whether there may be more.
     fn remove_old_data(&mut self) -> Result<bool, StorageError> {
         let removable = old_data::removable(&self.shared.db(), &self.shared.limits);
         let keys = removable.map_err(|e| self.failed(&e))?;

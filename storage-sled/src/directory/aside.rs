@@ -1,7 +1,8 @@
-//! Moves the files of a store into a subdirectory, so that its node can begin with a new store and nothing is deleted.
+//! Moves the files of a store into a subdirectory, so that its node can begin with a new store and nothing is
+//! deleted.
 //!
-//! The subdirectory is `set-aside-N.part` until all files are in it. While it has this name, whoever locks the directory first
-//! moves the rest.
+//! The subdirectory is `set-aside-N.part` until all files are in it. While it has this name, whoever locks
+//! the directory first moves the rest.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,11 +13,12 @@ use super::files;
 use super::lock::Lock;
 use super::names::{self, LOCK_FILE, SET_ASIDE, UNFINISHED};
 
-/// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is durable when it
-/// returns. The store must be closed, and may be one that does not open any more. Other files in `dir` stay where they are.
+/// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is
+/// durable when it returns. The store must be closed, and may be one that does not open any more. Other files
+/// in `dir` stay where they are.
 ///
-/// Afterwards [`SledStore::open`](crate::SledStore::open) creates a new store in `dir`, and the subdirectory opens as the old
-/// one. If a crash interrupts this call, the next one finishes it, and so does `open`.
+/// Afterwards [`SledStore::open`](crate::SledStore::open) creates a new store in `dir`, and the subdirectory
+/// opens as the old one. If a crash interrupts this call, the next one finishes it, and so does `open`.
 ///
 /// This blocks on the disk.
 ///
@@ -28,7 +30,8 @@ pub fn set_aside(dir: &Path) -> Result<PathBuf, OpenError> {
 
 pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenError> {
     let missing = || OpenError::Missing { dir: dir.to_owned() };
-    // A store that has lost its marker still has its lock. Without both, a file named `db` or `log` is somebody else's.
+    // A store that has lost its marker still has its lock. Without both, a file named `db` or `log` is
+    // somebody else's.
     if ![names::MARKER, LOCK_FILE].iter().any(|name| dir.join(name).exists()) {
         return Err(missing());
     }
@@ -45,7 +48,8 @@ pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenE
     disk.create_dir(&part).and_then(|()| move_files(disk, dir, &part)).map_err(|e| failed(dir, e))
 }
 
-/// Finishes a call that was interrupted, if there was one, and returns its subdirectory. `dir` must be locked.
+/// Finishes a call that was interrupted, if there was one, and returns its subdirectory. `dir` must be
+/// locked.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, OpenError> {
     let part = files::list(dir, names::is_being_set_aside).map_err(|e| failed(dir, e))?.pop();
     part.map(|part| move_files(disk, dir, &part)).transpose().map_err(|e| failed(dir, e))
@@ -61,9 +65,11 @@ fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Moves what is left of a lost database into a new subdirectory `set-aside-database-N`. `dir` must be locked.
+/// Moves what is left of a lost database into a new subdirectory `set-aside-database-N`. `dir` must be
+/// locked.
 ///
-/// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a subdirectory of its own.
+/// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a
+/// subdirectory of its own.
 pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}database-{number}")));
     let aside = places.find(|place| !place.exists()).expect("no directory has so many entries");

@@ -1,5 +1,5 @@
-//! The changes that this crate makes to files, as traits: tests put a disk below them that loses what was not synced, or fails.
-//! sled and the log store write their own files.
+//! The changes that this crate makes to files, as traits: tests put a disk below them that loses what was not
+//! synced, or fails. sled and the log store write their own files.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
@@ -14,10 +14,11 @@ use super::owner;
 /// The pause before a call is tried again that found no room, no inode or no file descriptor.
 pub(crate) const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
 
-/// A power failure may undo a change of a directory until [`sync_dir`](Self::sync_dir) has returned. All functions block.
+/// A power failure may undo a change of a directory until [`sync_dir`](Self::sync_dir) has returned. All
+/// functions block.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// Creates an empty file, in the place of one that has this name. It gets mode and owner of the file `like`, if there is one.
-    /// Otherwise it is private, and belongs to the owner of its directory.
+    /// Creates an empty file, in the place of one that has this name. It gets mode and owner of the file
+    /// `like`, if there is one. Otherwise it is private, and belongs to the owner of its directory.
     fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens a file that exists.
@@ -103,8 +104,8 @@ impl DiskFile for File {
     }
 }
 
-/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give theirs back, at the
-/// latest when the node shuts down.
+/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give
+/// theirs back, at the latest when the node shuts down.
 pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut told = false;
     loop {
@@ -125,7 +126,8 @@ pub(crate) fn room(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Like [`room`], but 0 if the disk has no inodes for a few more files. A file system that does not count inodes says that it has none.
+/// Like [`room`], but 0 if the disk has no inodes for a few more files. A file system that does not count
+/// inodes says that it has none.
 pub(crate) fn room_for_files(dir: &Path) -> u64 {
     const FILES: u64 = 8;
     let lacks_inodes = rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < FILES);

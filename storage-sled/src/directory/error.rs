@@ -1,5 +1,5 @@
-//! Why a directory could not be opened. Each message tells the operator which directory it is, what was found, and what
-//! to do.
+//! Why a directory could not be opened. Each message tells the operator which directory it is, what was
+//! found, and what to do.
 
 use std::path::{Path, PathBuf};
 
@@ -7,8 +7,9 @@ use openraft_log_store::OpenError as LogError;
 
 use super::names::{LOCK_FILE, RESTORE};
 
-/// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one exception: if an
-/// earlier process was interrupted while it created the store, the incomplete store may have been removed.
+/// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one
+/// exception: if an earlier process was interrupted while it created the store, the incomplete store may have
+/// been removed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -40,8 +41,8 @@ pub enum OpenError {
     InUse {
         /// The directory.
         dir: PathBuf,
-        /// The id of that process. 0 if it is unknown, or if the process runs on another host or in another container,
-        /// where ids count separately.
+        /// The id of that process. 0 if it is unknown, or if the process runs on another host or in another
+        /// container, where ids count separately.
         process: u32,
     },
     /// The directory has files, but they are not those of a store.
@@ -96,7 +97,8 @@ pub enum OpenError {
         /// The name that was given, quoted.
         wanted: String,
     },
-    /// A recovery was interrupted. It has made only some of the changes that turn the directory into a new cluster.
+    /// A recovery was interrupted. It has made only some of the changes that turn the directory into a new
+    /// cluster.
     #[error("a recovery of {} was begun and not finished: run the same recovery command again", dir.display())]
     Recovering {
         /// The directory.

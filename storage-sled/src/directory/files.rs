@@ -38,15 +38,15 @@ pub(crate) fn remove(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), Ope
     removed.map_err(|e| OpenError::io(dir, "clearing leftovers", e))
 }
 
-/// Creates the places for data, because sled would create them with the usual mode. sled takes an empty file for a new
-/// database. Its other files hold no data, only its settings and positions in its log.
+/// Creates the places for data, because sled would create them with the usual mode. sled takes an empty file
+/// for a new database. Its other files hold no data, only its settings and positions in its log.
 pub(crate) fn create_data_files(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let created = disk.create(&dir.join(DB), None).and_then(|_| disk.create_dir(&dir.join(BLOBS)));
     created.map_err(|e| OpenError::io(dir, "creating its files", e))
 }
 
-/// A private directory with room for `bytes` of the store in `dir`. It is removed when the value is dropped. The system's
-/// temporary directory may be on the store's own disk, so the one in memory is tried too.
+/// A private directory with room for `bytes` of the store in `dir`. It is removed when the value is dropped.
+/// The system's temporary directory may be on the store's own disk, so the one in memory is tried too.
 pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<TempDir, OpenError> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("openraft-");
@@ -76,8 +76,8 @@ pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
     Ok(total)
 }
 
-/// Gives the files of the store that belong to root to the owner of the marker, or else to that of the directory. This is for
-/// the files that sled creates, and for those that an interrupted command has left.
+/// Gives the files of the store that belong to root to the owner of the marker, or else to that of the
+/// directory. This is for the files that sled creates, and for those that an interrupted command has left.
 pub(crate) fn restore_owner(dir: &Path) {
     let owners = [dir.join(names::MARKER), dir.to_owned()].map(fs::metadata);
     let Some(owner) = owners.into_iter().flatten().find(owner::can_give_to) else { return };

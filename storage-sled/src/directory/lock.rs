@@ -1,8 +1,9 @@
 //! The lock on a directory, and the text in its file that says who holds it.
 //!
-//! The first line is the number of the process, as in release 0.1.0. The number alone does not say who it is: containers
-//! that share a volume may each count their processes from 1. So every process also draws a random name when it starts,
-//! and adds the name of its host for the operator. Only the lock itself counts; its text may be missing or damaged.
+//! The first line is the number of the process, as in release 0.1.0. The number alone does not say who it is:
+//! containers that share a volume may each count their processes from 1. So every process also draws a random
+//! name when it starts, and adds the name of its host for the operator. Only the lock itself counts; its text
+//! may be missing or damaged.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
@@ -29,7 +30,8 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    /// Keeps everybody else away. Writes a description of this process into the lock file, for the error of any other process.
+    /// Keeps everybody else away. Writes a description of this process into the lock file, for the error of
+    /// any other process.
     pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let opened = private_file().create(true).truncate(false).open(&path);

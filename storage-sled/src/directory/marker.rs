@@ -1,13 +1,14 @@
-//! The marker: a small text file that says which node and cluster the directory belongs to. This crate reads it before
-//! sled opens any file, and an operator can read it with `cat`.
+//! The marker: a small text file that says which node and cluster the directory belongs to. This crate reads
+//! it before sled opens any file, and an operator can read it with `cat`.
 //!
-//! A new directory gets the marker twice. `state: creating` is written before any other file: if the creation is
-//! interrupted, the next start removes what is there and begins again. `state: complete` is written when the identity
-//! is durable in the database. From then on, a database without this identity is damaged, and is not created again. The
-//! last line is a checksum, because a damaged marker that reads as `creating` would cost the data.
+//! A new directory gets the marker twice. `state: creating` is written before any other file: if the creation
+//! is interrupted, the next start removes what is there and begins again. `state: complete` is written when
+//! the identity is durable in the database. From then on, a database without this identity is damaged, and is
+//! not created again. The last line is a checksum, because a damaged marker that reads as `creating` would
+//! cost the data.
 //!
-//! `state: recovering` means that the directory is being turned into a new cluster (`recovery`). No node starts on it
-//! then, neither of this release nor of an earlier one.
+//! `state: recovering` means that the directory is being turned into a new cluster (`recovery`). No node
+//! starts on it then, neither of this release nor of an earlier one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -22,8 +23,8 @@ use super::names::{self, LOCK_FILE, MARKER, NEW_MARKER, RESTORE};
 
 /// The format of a directory as release 0.1.0 writes it.
 pub(crate) const FIRST_FORMAT: u32 = 3;
-/// The format in which the logs are in segments. Format 4, between the two, had them in sled as format 3, and memberships
-/// could state the version of the cluster.
+/// The format in which the logs are in segments. Format 4, between the two, had them in sled as format 3, and
+/// memberships could state the version of the cluster.
 pub(crate) const SEGMENTS: u32 = 5;
 /// The format in which the snapshots are in files, too. Release 0.2.0 writes it.
 pub(crate) const SNAPSHOT_FILES: u32 = 6;
@@ -38,9 +39,9 @@ fn is_known(format: u32) -> bool {
     format <= EVIDENCE || format == format_for(ClusterVersion::NEWEST)
 }
 
-/// The oldest format that a running node may have in a cluster of this version. Data that an earlier release does not
-/// understand is written only when the cluster has reached this version. From then on, the marker keeps the earlier
-/// release from opening the directory.
+/// The oldest format that a running node may have in a cluster of this version. Data that an earlier release
+/// does not understand is written only when the cluster has reached this version. From then on, the marker
+/// keeps the earlier release from opening the directory.
 #[cfg_attr(
     not(feature = "next-release"),
     expect(unused_variables, reason = "all versions so far have one format")
@@ -58,8 +59,8 @@ const CREATING: &str = "creating";
 const RECOVERING: &str = "recovering";
 /// The beginning of the last line, before the checksum.
 const CHECKSUM: &str = "checksum: ";
-/// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an empty disk. `rejoin` is
-/// the note of a node that is being replaced.
+/// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an
+/// empty disk. `rejoin` is the note of a node that is being replaced.
 const BESIDE_NO_STORE: [&str; 5] = [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
 
 /// `content`, followed by the line with its checksum.
@@ -82,8 +83,8 @@ pub(crate) enum Stage {
     Recovering(NextIdentity),
 }
 
-/// The new identity that a recovery gives to a directory. The ids are random. The marker keeps them, so that a recovery
-/// that was interrupted continues with the same ones.
+/// The new identity that a recovery gives to a directory. The ids are random. The marker keeps them, so that
+/// a recovery that was interrupted continues with the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NextIdentity {
     pub(crate) store_id: StoreId,
@@ -218,8 +219,8 @@ impl Marker {
         ))
     }
 
-    /// The marker that this directory needs before a node writes data of a cluster with this version; `None` if the
-    /// present marker is enough.
+    /// The marker that this directory needs before a node writes data of a cluster with this version; `None`
+    /// if the present marker is enough.
     pub(crate) fn raised_for(&self, version: ClusterVersion) -> Option<Self> {
         let format = format_for(version);
         (format > self.format).then(|| Self { format, ..self.clone() })

@@ -30,8 +30,8 @@ pub(crate) fn is_of_sled(name: &str) -> bool {
     name == DB || name == CONF || name.starts_with("snap.")
 }
 
-/// When sled opens, it writes its page table under this name and then renames it. After a crash, it would mistake a
-/// partly written file for the newest table.
+/// When sled opens, it writes its page table under this name and then renames it. After a crash, it would
+/// mistake a partly written file for the newest table.
 pub(crate) fn is_half_written(name: &str) -> bool {
     name.starts_with("snap.") && name.ends_with(".generating")
 }

@@ -1,4 +1,5 @@
-//! The files of a store keep their owner when root works on them: the node's user must be able to open them afterwards.
+//! The files of a store keep their owner when root works on them: the node's user must be able to open them
+//! afterwards.
 
 use std::fs::{self, Metadata};
 use std::path::Path;

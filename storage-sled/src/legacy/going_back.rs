@@ -1,8 +1,9 @@
 //! The way back to the oldest release that the version of the cluster allows.
 //!
-//! For release 0.2.0, the records of groups get its form, the marker is replaced, and then the evidence is removed. For release 0.1.0, logs and snapshots are first
-//! copied from their files into sled. Until the marker is replaced, the files count, and what is in sled is removed by the next start.
-//! Afterwards sled counts, and the files are removed.
+//! For release 0.2.0, the records of groups get its form, the marker is replaced, and then the evidence is
+//! removed. For release 0.1.0, logs and snapshots are first copied from their files into sled. Until the
+//! marker is replaced, the files count, and what is in sled is removed by the next start. Afterwards sled
+//! counts, and the files are removed.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -108,9 +109,10 @@ fn marker_of(dir: &Path) -> Result<Marker, OpenError> {
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// Makes the directory of a node that does not run ready for the oldest release that knows the version of its cluster: 0.1.0
-    /// for version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`] then says which it is. Nothing is lost. When a later
-    /// release opens the directory, it brings it into its own format again.
+    /// Makes the directory of a node that does not run ready for the oldest release that knows the version of
+    /// its cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6. [`Release::oldest_for`] then says
+    /// which it is. Nothing is lost. When a later release opens the directory, it brings it into its own
+    /// format again.
     ///
     /// # Errors
     /// See [`GoBackError`].
@@ -162,7 +164,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
     }
 
-    /// Takes out of the records which groups the replicas ask to admit them: no earlier release can decode that.
+    /// Takes out of the records which groups the replicas ask to admit them: no earlier release can decode
+    /// that.
     async fn drop_asked_groups(&self) -> Result<(), StorageError> {
         for (group, record) in GroupStore::records(self)? {
             if matches!(record.stage, GroupStage::Asking { .. }) {

@@ -1,8 +1,9 @@
-//! Logs in sled, where formats 3 and 4 of the directory keep them. This release reads them when it moves them into segments,
-//! and writes them only to go back to an earlier release.
+//! Logs in sled, where formats 3 and 4 of the directory keep them. This release reads them when it moves them
+//! into segments, and writes them only to go back to an earlier release.
 //!
-//! The entries of a group are in *records*. One small value for each group, the *head*, decides which of them are in the log:
-//! those after its purged entry, up to its last one. A crash may have left others, which do not count.
+//! The entries of a group are in *records*. One small value for each group, the *head*, decides which of them
+//! are in the log: those after its purged entry, up to its last one. A crash may have left others, which do
+//! not count.
 
 use std::ops::Range;
 

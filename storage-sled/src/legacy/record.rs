@@ -1,8 +1,9 @@
 //! Records: the form in which sled stores entries.
 //!
-//! A record has consecutive entries. Its key is the group, the first index and the part 0. An entry that is too large
-//! for one value has a record of its own, which is divided into the parts 0, 1, 2 and so on. Each value begins with the
-//! number of entries, the number of parts and the number of this part, so that a missing part is detected.
+//! A record has consecutive entries. Its key is the group, the first index and the part 0. An entry that is
+//! too large for one value has a record of its own, which is divided into the parts 0, 1, 2 and so on. Each
+//! value begins with the number of entries, the number of parts and the number of this part, so that a
+//! missing part is detected.
 
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -31,7 +32,8 @@ pub(crate) struct Record {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// The length of the first encoded entry in `bytes`, including its length field; `None` if the entry is not complete.
+/// The length of the first encoded entry in `bytes`, including its length field; `None` if the entry is not
+/// complete.
 pub(crate) fn entry_len(bytes: &[u8]) -> Option<usize> {
     let (head, rest) = bytes.split_first_chunk::<4>()?;
     let len = u32::from_le_bytes(*head) as usize;
@@ -58,8 +60,8 @@ pub(crate) fn encode(
     })
 }
 
-/// The first index of the record that contains the entry at `index`. If there is no such record, that of the last one
-/// before it.
+/// The first index of the record that contains the entry at `index`. If there is no such record, that of the
+/// last one before it.
 pub(crate) fn locate(db: &sled::Db, group: u64, index: u64) -> Result<Option<u64>, sled::Error> {
     let keys = format::record_prefix(group)..=format::record(group, index, u64::MAX);
     match db.range(keys).next_back() {

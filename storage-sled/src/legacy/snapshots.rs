@@ -1,8 +1,8 @@
-//! Snapshots in sled, where formats 3 to 5 of the directory keep them. This release reads them when it moves them into files,
-//! and writes them only to go back to an earlier release.
+//! Snapshots in sled, where formats 3 to 5 of the directory keep them. This release reads them when it moves
+//! them into files, and writes them only to go back to an earlier release.
 //!
-//! A snapshot has a number, a manifest, and its content in chunks of the same size. Each group has a small value with the number
-//! of its current snapshot.
+//! A snapshot has a number, a manifest, and its content in chunks of the same size. Each group has a small
+//! value with the number of its current snapshot.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
     found.map(|(_, manifest)| manifest.len).fold(0, u64::saturating_add)
 }
 
-/// Copies the current snapshot of each group of the store in `dir` into a file below `place`. One with a damaged description is
-/// lost: its group needs that of another member. Damaged content stays damaged.
+/// Copies the current snapshot of each group of the store in `dir` into a file below `place`. One with a
+/// damaged description is lost: its group needs that of another member. Damaged content stays damaged.
 pub(crate) fn upgrade<C: RaftTypeConfig>(
     disk: &Arc<dyn Disk>,
     dir: &Path,

@@ -1,9 +1,9 @@
 //! The upgrade of a directory whose logs are in sled.
 //!
-//! The upgrade copies the logs into segments and makes these durable. Then its caller replaces the marker, and from this
-//! moment the segments count. Only then are the logs in sled removed. If there is a crash before the renaming, the next
-//! start begins again: segments beside a marker of an earlier format are never continued, because an earlier release may
-//! have written to sled since.
+//! The upgrade copies the logs into segments and makes these durable. Then its caller replaces the marker,
+//! and from this moment the segments count. Only then are the logs in sled removed. If there is a crash
+//! before the renaming, the next start begins again: segments beside a marker of an earlier format are never
+//! continued, because an earlier release may have written to sled since.
 
 use std::ops::Range;
 use std::path::Path;
@@ -20,7 +20,8 @@ use crate::segments::{create, remove};
 /// How many bytes the upgrade submits before it waits for the disk.
 const IN_FLIGHT_BYTES: u64 = 4 << 20;
 
-/// Copies the logs of the store in `dir` from sled into new segments in `place`. They count when the marker is replaced.
+/// Copies the logs of the store in `dir` from sled into new segments in `place`. They count when the marker
+/// is replaced.
 pub(crate) fn move_logs<C: RaftTypeConfig>(
     dir: &Path,
     place: &Path,

@@ -1,4 +1,5 @@
-//! What an opening finds missing in a directory, beyond what the log store notices itself. A store with such a loss is set back.
+//! What an opening finds missing in a directory, beyond what the log store notices itself. A store with such
+//! a loss is set back.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -14,7 +15,8 @@ use crate::directory::error::OpenError;
 use crate::directory::names;
 use crate::snapshot::dir::FoundSnapshots;
 
-/// Returns the database that was `opened`, or else why it is lost: sled cannot open it, or cannot read what every start needs.
+/// Returns the database that was `opened`, or else why it is lost: sled cannot open it, or cannot read what
+/// every start needs.
 pub(crate) fn of_whole_database(
     opened: Result<Database, OpenError>,
 ) -> Result<Result<Database, String>, OpenError> {
@@ -55,11 +57,11 @@ pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, St
     })
 }
 
-/// Finds a replica that has a log and no record: the record is written before the log, and removed after it. Only this shows a
-/// database that is behind if it has no evidence, or was put back together with it.
+/// Finds a replica that has a log and no record: the record is written before the log, and removed after it.
+/// Only this shows a database that is behind if it has no evidence, or was put back together with it.
 ///
-/// A program may also use logs without any records. Then this node has the directory's store id in every group, whereas a
-/// replica with a record has a store id of its own.
+/// A program may also use logs without any records. Then this node has the directory's store id in every
+/// group, whereas a replica with a record has a store id of its own.
 pub(crate) fn of_records<C: RaftTypeConfig>(
     db: &sled::Db,
     logs: &LogStore<C>,

@@ -1,7 +1,8 @@
 //! Opens a directory as a store.
 //!
 //! - this file: the options, whose directory it must be, and its lock.
-//! - `steps`: what follows, also on a full disk and for readers. `opener`: who opens. `writer_start`: the last step.
+//! - `steps`: what follows, also on a full disk and for readers. `opener`: who opens. `writer_start`: the
+//!   last step.
 //! - `losses`: what is compared to find lost writes.
 //! - `salvage`: what takes the place of a lost database.
 
@@ -41,11 +42,11 @@ pub struct SledOptions<NID> {
     pub node_id: NID,
     /// The cluster's human name; recorded and compared in the same way. At most 1 KiB.
     pub cluster_name: String,
-    /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries, the cache
-    /// can take several times as much.
+    /// The target size of sled's page cache, in bytes. Default 64 MiB. It is no limit: with large entries,
+    /// the cache can take several times as much.
     pub cache_capacity_bytes: u64,
-    /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB. Default 8 MiB. A directory keeps the
-    /// size that it was created with. No value in sled is larger than a 128th of it.
+    /// The size of sled's segments in bytes: a power of two from 1 MiB to 16 MiB. Default 8 MiB. A directory
+    /// keeps the size that it was created with. No value in sled is larger than a 128th of it.
     pub segment_size_bytes: usize,
     /// Whether a missing directory is created, with its parents. Default `true`.
     pub create_if_missing: bool,
@@ -65,17 +66,18 @@ impl<NID> SledOptions<NID> {
 }
 
 impl<C: RaftTypeConfig> SledStore<C> {
-    /// Opens `dir`, and creates it if it is missing or empty. A new directory gets a random store id. When this
-    /// returns, the id and all data found in the directory are durable.
+    /// Opens `dir`, and creates it if it is missing or empty. A new directory gets a random store id. When
+    /// this returns, the id and all data found in the directory are durable.
     ///
-    /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still closing.
+    /// This blocks on the disk. It also waits about a second if an earlier handle of this process is still
+    /// closing.
     ///
-    /// A store on a full disk opens and can be read, and its writes wait for room. One that has lost writes opens too, and
-    /// [is set back](Self::is_set_back).
+    /// A store on a full disk opens and can be read, and its writes wait for room. One that has lost writes
+    /// opens too, and [is set back](Self::is_set_back).
     ///
     /// # Errors
-    /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node or cluster,
-    /// of a newer format, or that is no store at all is left as it is.
+    /// An [`OpenError`] that names the directory, what was found and what to do. A directory of another node
+    /// or cluster, of a newer format, or that is no store at all is left as it is.
     pub fn open(dir: &Path, options: SledOptions<C::NodeId>) -> Result<Arc<Self>, OpenError> {
         Self::open_on(Arc::new(System), dir, options)
     }
@@ -110,11 +112,13 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(store)
     }
 
-    /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on it meanwhile.
+    /// Opens the directory of any node, of any cluster, as a tool does: it never creates one. No node runs on
+    /// it meanwhile.
     ///
-    /// Unlike a node, a tool opens a directory whose database is lost, if its logs and snapshots are in files. The store is then
-    /// [set back](Self::is_set_back), and has no cluster id and no notes. sled's files are moved into a subdirectory
-    /// `set-aside-database-N`. The new database counts only once [`found_new_cluster`](Self::found_new_cluster) has finished.
+    /// Unlike a node, a tool opens a directory whose database is lost, if its logs and snapshots are in
+    /// files. The store is then [set back](Self::is_set_back), and has no cluster id and no notes. sled's
+    /// files are moved into a subdirectory `set-aside-database-N`. The new database counts only once
+    /// [`found_new_cluster`](Self::found_new_cluster) has finished.
     ///
     /// Blocks as [`open`](Self::open) does.
     ///
@@ -126,11 +130,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
         Ok(store)
     }
 
-    /// Like [`open_existing`](Self::open_existing), but nothing in the directory changes, whatever its format is, and its disk may be
-    /// read-only. Every write fails. Several readers can have a directory open, but no node can start on it meanwhile.
+    /// Like [`open_existing`](Self::open_existing), but nothing in the directory changes, whatever its format
+    /// is, and its disk may be read-only. Every write fails. Several readers can have a directory open, but
+    /// no node can start on it meanwhile.
     ///
-    /// sled is read from a private copy in the system's temporary directory. A directory of release 0.1.0 has its logs and
-    /// snapshots in sled, so it needs about twice its size there.
+    /// sled is read from a private copy in the system's temporary directory. A directory of release 0.1.0 has
+    /// its logs and snapshots in sled, so it needs about twice its size there.
     ///
     /// # Errors
     /// An [`OpenError`], as from [`open`](Self::open).
@@ -201,8 +206,8 @@ fn remove_old_data(shared: &SharedStore) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Writes the marker of a store that is being created, and removes what an interrupted creation has left. That holds no
-/// acknowledged data.
+/// Writes the marker of a store that is being created, and removes what an interrupted creation has left.
+/// That holds no acknowledged data.
 fn begin_creation(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,7 +1,9 @@
-//! What a tool puts in the place of a database that is lost, from format 6 on: logs and snapshots do not need it.
+//! What a tool puts in the place of a database that is lost, from format 6 on: logs and snapshots do not need
+//! it.
 //!
-//! The marker gives the identity, without the cluster id. The database in its place is an empty one, and holds no identity until a
-//! recovery has finished. So it never counts: until then no node starts on it, and each tool finds the database lost again.
+//! The marker gives the identity, without the cluster id. The database in its place is an empty one, and
+//! holds no identity until a recovery has finished. So it never counts: until then no node starts on it, and
+//! each tool finds the database lost again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ impl<C: RaftTypeConfig> Salvage<C> {
         let logged = logs.as_ref().map(|logs| logs.groups()).unwrap_or_default();
         let membership = |group: u64| logs.as_ref()?.log(group).last_membership();
 
-        // An id cannot be parsed, only shown. So it is looked for among the members; a node that is none may still have a number.
+        // An id cannot be parsed, only shown. So it is looked for among the members; a node that is none may
+        // still have a number.
         let in_snapshots = snapshots.values().filter_map(|found| found.current.as_ref());
         let in_snapshots = in_snapshots.map(|file| file.manifest.meta.membership.clone());
         let stated = logged.iter().filter_map(|group| membership(*group)).chain(in_snapshots);
@@ -61,7 +64,8 @@ impl<C: RaftTypeConfig> Salvage<C> {
         };
         let replica = Replica { node_id, store_id: StoreId(store_id) };
 
-        // If the log has losses too, a snapshot may be all that is left of a live group. A recovery makes new logs one by one.
+        // If the log has losses too, a snapshot may be all that is left of a live group. A recovery makes new
+        // logs one by one.
         let log_is_whole = marker.stage == Stage::Complete
             && membership(0).is_some()
             && logs.as_ref().is_some_and(|logs| logs.damage().is_empty());
@@ -72,7 +76,8 @@ impl<C: RaftTypeConfig> Salvage<C> {
         })
     }
 
-    /// Records the groups that were being removed in the empty `db`, so that their old snapshots do not come back as their state.
+    /// Records the groups that were being removed in the empty `db`, so that their old snapshots do not come
+    /// back as their state.
     pub(crate) fn record_removed(&self, dir: &Path, db: &sled::Db) -> Result<(), OpenError> {
         let record =
             GroupRecord::<C::Node> { store_id: StoreId(0), group_id: None, stage: GroupStage::Removed };

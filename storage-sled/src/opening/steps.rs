@@ -1,4 +1,5 @@
-//! Opens a directory that is locked: reads its parts, compares them, brings them into the newest format, and starts the writer.
+//! Opens a directory that is locked: reads its parts, compares them, brings them into the newest format, and
+//! starts the writer.
 //!
 //! | who opens | the disk has room | the disk is full |
 //! |---|---|---|
@@ -148,7 +149,8 @@ impl Opening {
     /// Returns the database, or else why it is lost.
     fn open_unless_lost(&self) -> Result<Result<Database, String>, OpenError> {
         if self.opener == Opener::Tool {
-            // sled overwrites what it cannot read. A copy is tried first, so that a lost database is set aside as it was found.
+            // sled overwrites what it cannot read. A copy is tried first, so that a lost database is set
+            // aside as it was found.
             let copy = database::check_present(&self.dir)
                 .and_then(|()| Database::open_copy(&self.dir, self.sizes()));
             if let Ok(Err(cause)) = losses::of_whole_database(copy) {

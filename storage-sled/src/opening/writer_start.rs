@@ -30,7 +30,8 @@ pub(super) struct WriterStart {
 }
 
 impl WriterStart {
-    /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when this returns.
+    /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when
+    /// this returns.
     pub(super) fn spawn(self) -> Result<std::thread::JoinHandle<()>, OpenError> {
         let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
         let is_copy = shared.db().is_copy();
@@ -63,8 +64,8 @@ impl WriterStart {
         self.write()
     }
 
-    /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs, snapshots and evidence
-    /// are durable before the marker makes them count.
+    /// The order lets a crash come anywhere. The mark is durable before a new tally hides the loss. Logs,
+    /// snapshots and evidence are durable before the marker makes them count.
     fn write(self) -> Result<Writer, StorageError> {
         if self.is_set_back {
             self.logs.mark_set_back()?;

@@ -1,7 +1,8 @@
-//! The directory `snapshots/` of a store: each file is a snapshot, and its name says of which group. `GROUP-NUMBER` is complete,
-//! `GROUP-NUMBER.part` is being written, or waits to be installed.
+//! The directory `snapshots/` of a store: each file is a snapshot, and its name says of which group.
+//! `GROUP-NUMBER` is complete, `GROUP-NUMBER.part` is being written, or waits to be installed.
 //!
-//! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more counts.
+//! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more
+//! counts.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

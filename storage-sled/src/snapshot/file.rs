@@ -1,5 +1,5 @@
-//! The format of a snapshot's file. A snapshot is complete when its file has its final name; before that, the name ends with
-//! `.part`.
+//! The format of a snapshot's file. A snapshot is complete when its file has its final name; before that, the
+//! name ends with `.part`.
 //!
 //! | part of the file | content |
 //! |---|---|
@@ -148,7 +148,8 @@ pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Ma
     Ok(manifest)
 }
 
-/// Reads from a snapshot of `len` bytes what is between `from` and `end`. An error comes with the number of the chunk.
+/// Reads from a snapshot of `len` bytes what is between `from` and `end`. An error comes with the number of
+/// the chunk.
 pub(crate) fn content(len: u64, from: u64, end: u64, read: Read<'_>) -> Result<Vec<u8>, (u64, FileError)> {
     let mut out = Vec::with_capacity(end.saturating_sub(from) as usize);
     let mut bytes = vec![0; CHUNK + SUM];
@@ -252,7 +253,8 @@ impl Drop for FileWriter {
     }
 }
 
-/// A snapshot whose file is complete. The file is not kept open: a node can have many groups. All functions block.
+/// A snapshot whose file is complete. The file is not kept open: a node can have many groups. All functions
+/// block.
 pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
     pub(crate) manifest: Manifest<C>,
     disk: Arc<dyn Disk>,

@@ -143,7 +143,8 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
 impl<C: RaftTypeConfig> Drop for SnapshotOutput<C> {
     fn drop(&mut self) {
         if let OutputFile::Open(file) = mem::replace(&mut self.file, OutputFile::Lost) {
-            // This removes the file. The directory stays locked until then: the next process could use its name again.
+            // This removes the file. The directory stays locked until then: the next process could use its
+            // name again.
             let shared = self.handle.shared.clone();
             in_background(move || {
                 drop(file);

@@ -1,7 +1,7 @@
 //! The snapshots of a group: the current one, and one that was received.
 //!
-//! A snapshot is removed when it is neither the current one nor waits to be installed, and no source reads it any more. What
-//! remains after a crash is removed when the store is opened.
+//! A snapshot is removed when it is neither the current one nor waits to be installed, and no source reads it
+//! any more. What remains after a crash is removed when the store is opened.
 //!
 //! - `stored`: one complete snapshot.
 //! - `dir`, `file`: the names of the files, and their format.
@@ -67,8 +67,8 @@ pub(crate) struct SnapshotRegistry<C: RaftTypeConfig>(Mutex<Groups<C>>);
 
 struct Groups<C: RaftTypeConfig> {
     known: LiteMap<u64, Arc<Group<C>>>,
-    /// The number of the first snapshot of any other group. No forgotten group has used it: a snapshot of one may still be read,
-    /// and then removes the file with its number.
+    /// The number of the first snapshot of any other group. No forgotten group has used it: a snapshot of one
+    /// may still be read, and then removes the file with its number.
     first_number: u64,
 }
 
@@ -109,8 +109,8 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     }
 }
 
-/// The snapshots of one group, for a state machine. It is cheap to clone. The store stays open as long as a clone
-/// exists.
+/// The snapshots of one group, for a state machine. It is cheap to clone. The store stays open as long as a
+/// clone exists.
 pub struct SledSnapshots<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     group: u64,
@@ -141,8 +141,8 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         state.found_lost && state.current.is_none()
     }
 
-    /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine restores it
-    /// before it calls [`install`](Self::install).
+    /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine
+    /// restores it before it calls [`install`](Self::install).
     pub fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
         let received = self.of_group.state.lock().received.clone();
         received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
@@ -152,8 +152,8 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         Snapshot { meta: stored.meta().clone(), source: Box::new(Source::new(self.group, stored)) }
     }
 
-    /// Writes a snapshot. When this returns, it is durable and is the current one. But if the current snapshot covers
-    /// more, that one stays, and the new one is removed.
+    /// Writes a snapshot. When this returns, it is durable and is the current one. But if the current
+    /// snapshot covers more, that one stays, and the new one is removed.
     ///
     /// # Errors
     /// If the snapshot cannot be written. The current one stays.
@@ -163,8 +163,8 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         writer.finish().await
     }
 
-    /// Returns a writer for a snapshot of this node's own state. If the writer is dropped before it has finished, what
-    /// it has written is removed.
+    /// Returns a writer for a snapshot of this node's own state. If the writer is dropped before it has
+    /// finished, what it has written is removed.
     pub fn writer(&self, meta: SnapshotMetaOf<C>) -> SnapshotWriter<C> {
         SnapshotWriter::new(self.clone(), self.output(meta))
     }
@@ -184,14 +184,15 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         SnapshotOutput::new(self.handle.clone(), path, meta)
     }
 
-    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this snapshot is the
-    /// current one, or the one before it. The change is durable when this returns. It also replaces a current one with the
-    /// same description, which may be damaged. If none was received since `meta` became the current one, nothing changes.
+    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this
+    /// snapshot is the current one, or the one before it. The change is durable when this returns. It also
+    /// replaces a current one with the same description, which may be damaged. If none was received since
+    /// `meta` became the current one, nothing changes.
     ///
     /// # Errors
-    /// If this snapshot was not received completely since the store was opened, if the write fails, or if the current one
-    /// covers more and can be read. If a read of the current one has failed, an older snapshot replaces it: with the log behind
-    /// that one, the node has its whole state again.
+    /// If this snapshot was not received completely since the store was opened, if the write fails, or if the
+    /// current one covers more and can be read. If a read of the current one has failed, an older snapshot
+    /// replaces it: with the log behind that one, the node has its whole state again.
     ///
     /// # Cancellation
     /// If the future is dropped after it was polled, the snapshot still becomes the current one.
@@ -231,8 +232,8 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         drop(old);
     }
 
-    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no current one. No state
-    /// machine may use them any more.
+    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no
+    /// current one. No state machine may use them any more.
     ///
     /// # Errors
     /// If they cannot be removed.
@@ -266,8 +267,8 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         self.handle.blocking(step).await
     }
 
-    /// Makes a complete snapshot the current one. If the current one covers more, changes nothing and returns `false`, unless
-    /// the new one was received and the current one cannot be read.
+    /// Makes a complete snapshot the current one. If the current one covers more, changes nothing and returns
+    /// `false`, unless the new one was received and the current one cannot be read.
     fn make_current(
         &self,
         shared: &SharedStore,
@@ -338,8 +339,8 @@ impl<C: RaftTypeConfig> SnapshotWriter<C> {
         self.output.write(content).await
     }
 
-    /// Completes the snapshot after its last piece. When this returns, it is durable and is the current one, unless the
-    /// current one covers more.
+    /// Completes the snapshot after its last piece. When this returns, it is durable and is the current one,
+    /// unless the current one covers more.
     ///
     /// # Errors
     /// If the snapshot could not be made durable. The current one stays.

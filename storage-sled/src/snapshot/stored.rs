@@ -45,7 +45,8 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
 impl<C: RaftTypeConfig> Drop for StoredSnapshot<C> {
     fn drop(&mut self) {
         if !self.current.load(Ordering::Acquire) {
-            // The directory stays locked until the file is removed: the next process could use its name again.
+            // The directory stays locked until the file is removed: the next process could use its name
+            // again.
             let (file, shared) = (self.file.clone(), self.handle.shared.clone());
             in_background(move || {
                 file.remove();

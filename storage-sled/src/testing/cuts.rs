@@ -1,5 +1,5 @@
-//! Power failures while sled is written: whatever subset of the unsynced blocks survives, the database opens in the state before
-//! a round or after it.
+//! Power failures while sled is written: whatever subset of the unsynced blocks survives, the database opens
+//! in the state before a round or after it.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! The decoders of this crate as plain functions, for property tests and fuzzing. See `openraft_adapters::fuzzing`.
+//! The decoders of this crate as plain functions, for property tests and fuzzing. See
+//! `openraft_adapters::fuzzing`.
 
 use std::convert::Infallible;
 use std::io;
@@ -58,7 +59,8 @@ const VALUES: Decoder = Decoder {
     memory_per_byte: 20,
 };
 
-/// Decodes a small value, without version and checksum. The first byte of the input says which kind of value it is.
+/// Decodes a small value, without version and checksum. The first byte of the input says which kind of value
+/// it is.
 fn value(input: &[u8]) -> Result<Vec<u8>, String> {
     fn sealed<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, String> {
         let key = format::snapshot_current(GROUP);
@@ -201,8 +203,8 @@ fn part_key(manifest: bool, part: u64) -> Vec<u8> {
     }
 }
 
-/// Encodes the input for [`PARTS`]: whether it is the manifest of a snapshot or a membership, and its parts with their
-/// numbers.
+/// Encodes the input for [`PARTS`]: whether it is the manifest of a snapshot or a membership, and its parts
+/// with their numbers.
 fn parts_of(manifest: bool, bytes: &[u8]) -> Vec<u8> {
     let parts = format::seal_parts(bytes, PART_BYTES, |part| part_key(manifest, part));
     let parts: Vec<(u64, Vec<u8>)> =
@@ -280,8 +282,8 @@ const MARKER: Decoder = Decoder {
     memory_per_byte: 8,
 };
 
-/// Like [`MARKER`], but this adds the right checksum to the input. Otherwise nearly all changed inputs would be refused
-/// because of their checksum, and the rest of the decoder would not be tested.
+/// Like [`MARKER`], but this adds the right checksum to the input. Otherwise nearly all changed inputs would
+/// be refused because of their checksum, and the rest of the decoder would not be tested.
 const MARKER_LINES: Decoder = Decoder {
     name: "marker_lines",
     decode: |input| {

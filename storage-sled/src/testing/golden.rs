@@ -1,5 +1,5 @@
-//! Checks that every kind of value, with its key, and the marker are still the same as in release 0.1.0 (format 3),
-//! byte for byte.
+//! Checks that every kind of value, with its key, and the marker are still the same as in release 0.1.0
+//! (format 3), byte for byte.
 
 use std::fmt::{self, Debug};
 use std::path::Path;

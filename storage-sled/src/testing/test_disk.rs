@@ -1,5 +1,5 @@
-//! A disk for tests. It makes the real changes and notes each, so that a test can build what a power failure would have left at any
-//! moment. It can also fail once.
+//! A disk for tests. It makes the real changes and notes each, so that a test can build what a power failure
+//! would have left at any moment. It can also fail once.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,7 +12,8 @@ use rustix::io::Errno;
 
 use crate::directory::disk::{Disk, DiskFile, System};
 
-/// A call of the disk. Paths are relative to the store. A file is known by the number of the step that has opened it.
+/// A call of the disk. Paths are relative to the store. A file is known by the number of the step that has
+/// opened it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Create(PathBuf),
@@ -129,8 +130,9 @@ fn is_durable(step: &Step, later: &[Step]) -> bool {
     }
 }
 
-/// Calls `check` with the directories that a power failure may leave after `steps`, which began on the directory `before`. Of the
-/// steps that are not durable, each subset survives; a write that does not is torn after its first byte.
+/// Calls `check` with the directories that a power failure may leave after `steps`, which began on the
+/// directory `before`. Of the steps that are not durable, each subset survives; a write that does not is torn
+/// after its first byte.
 pub(crate) fn after_each_cut(before: &Path, steps: &[Step], mut check: impl FnMut(&Path)) {
     let unsure: Vec<usize> =
         (0..steps.len()).filter(|at| !is_durable(&steps[*at], &steps[at + 1..])).collect();

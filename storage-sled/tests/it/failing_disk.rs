@@ -1,4 +1,5 @@
-//! A disk that fails for a while: what the page cache kept of a failed write must not pass for what the device holds.
+//! A disk that fails for a while: what the page cache kept of a failed write must not pass for what the
+//! device holds.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,7 +21,8 @@ fn sh(command: &str) -> String {
 struct Device {
     dir: PathBuf,
     device: String,
-    /// The file with the size of the device's largest request, and what it said before. The setting outlives the device.
+    /// The file with the size of the device's largest request, and what it said before. The setting outlives
+    /// the device.
     request_size: (String, String),
 }
 
@@ -76,7 +78,8 @@ impl Drop for Device {
     }
 }
 
-/// Leaves notes in sled from number `first` on, until there are `end` or one fails. Returns the number of the next one.
+/// Leaves notes in sled from number `first` on, until there are `end` or one fails. Returns the number of the
+/// next one.
 async fn leave_notes(store: &SledStore<T>, first: u64, end: u64) -> Result<u64, (u64, StorageError)> {
     for n in first..end {
         store.put_app(&n.to_string(), &[n as u8; 8_000]).await.map_err(|error| (n, error))?;

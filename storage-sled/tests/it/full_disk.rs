@@ -1,5 +1,5 @@
-//! A disk without room or without inodes, and one that is read-only. The tests mount their own, so `.ci/run` runs them as the root
-//! of a namespace.
+//! A disk without room or without inodes, and one that is read-only. The tests mount their own, so `.ci/run`
+//! runs them as the root of a namespace.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -69,7 +69,8 @@ async fn on_a_full_disk_nothing_more_is_acknowledged_until_there_is_room() {
     let log = open().log(1);
     fs::write(disk.filler().join("large"), vec![1; 30 << 20]).unwrap();
     let mut acknowledged = 0;
-    // The log has used all the room when it does not answer any more. It may also be slow, which does no harm here.
+    // The log has used all the room when it does not answer any more. It may also be slow, which does no harm
+    // here.
     loop {
         let append = flushed(|io| log.append(run(1, acknowledged..acknowledged + 10, 10_000), io));
         let Ok(result) = tokio::time::timeout(Duration::from_secs(10), append).await else { break };

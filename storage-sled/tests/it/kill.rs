@@ -1,5 +1,5 @@
-//! A killed process loses nothing that was completed. Power failures are simulated where the files are written: in
-//! `openraft-log-store`, and in `src/cuts.rs` for sled.
+//! A killed process loses nothing that was completed. Power failures are simulated where the files are
+//! written: in `openraft-log-store`, and in `src/cuts.rs` for sled.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,7 +19,8 @@ async fn a_kill_at_any_completion_loses_nothing_completed() {
     for n in 0..12 {
         let (from, to, completed) =
             (dir.path().to_owned(), copies.path().join(n.to_string()), completed.clone());
-        // All are submitted at once; each completion takes a copy while the later ones are queued or half done.
+        // All are submitted at once; each completion takes a copy while the later ones are queued or half
+        // done.
         let io = IoFlushed::new(move |result| {
             result.unwrap();
             copy_dir(&from, &to);

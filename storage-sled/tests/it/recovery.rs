@@ -16,7 +16,8 @@ fn three(me: StoreId) -> Membership<u64, BasicNode> {
     Membership::new_initial(stores.map(|(id, store)| (id, store, BasicNode::new(format!("old:{id}")))))
 }
 
-/// Two groups of three nodes: one with its membership in the log, one with it in the snapshot before a short log.
+/// Two groups of three nodes: one with its membership in the log, one with it in the snapshot before a short
+/// log.
 async fn member_of_three(dir: &std::path::Path) {
     let store = open(dir);
     store.record_cluster(ClusterId(4)).await.unwrap();

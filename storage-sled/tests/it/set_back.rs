@@ -27,7 +27,8 @@ async fn lead(store: &SledStore<T>, group: u64) {
     begin(store, group, store_id).await;
 }
 
-/// A node that has created the group 7, left it, and created the group 8. The second directory is a copy from before it left.
+/// A node that has created the group 7, left it, and created the group 8. The second directory is a copy from
+/// before it left.
 pub(crate) async fn history() -> (TempDir, TempDir) {
     let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = open(dir.path());

@@ -1,4 +1,5 @@
-//! Directories whose logs and snapshots are in sled, as release 0.1.0 keeps them: the upgrade, the way back, and what a crash leaves of both.
+//! Directories whose logs and snapshots are in sled, as release 0.1.0 keeps them: the upgrade, the way back,
+//! and what a crash leaves of both.
 
 use std::fs;
 use std::path::Path;
@@ -76,7 +77,8 @@ pub(crate) async fn content_of(store: &SledStore<T>) -> Vec<String> {
     said
 }
 
-/// Gives a directory of this release an earlier format. Versions between the releases had the formats 4 and 5.
+/// Gives a directory of this release an earlier format. Versions between the releases had the formats 4
+/// and 5.
 pub(crate) async fn in_format(dir: &Path, number: u32) {
     if number == 7 {
         return;

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::list::{CLOSED, NEEDS};
 
-/// A trait of a release, and a later one that all its implementors have, with the same associated types. An item may ask for the
-/// second instead of the first. `node/tests/node/handles.rs` compiles a program that relies on this.
+/// A trait of a release, and a later one that all its implementors have, with the same associated types. An
+/// item may ask for the second instead of the first. `node/tests/node/handles.rs` compiles a program that
+/// relies on this.
 const LOOSENED: (&str, &str) = ("openraft_client::App", "openraft_client::Protocol");
 
-/// Says for each break what it is. A line may be added, but not removed. For what a closed item needs, it is the other way round.
+/// Says for each break what it is. A line may be added, but not removed. For what a closed item needs, it is
+/// the other way round.
 pub fn breaks(promised: &BTreeSet<String>, today: &BTreeSet<String>) -> Vec<String> {
     let is_lost = |line: &&String| need(line).is_none() && !today.contains(&loosened(line));
     let lost = promised.difference(today).filter(is_lost).map(|line| match line.strip_prefix(CLOSED) {

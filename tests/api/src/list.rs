@@ -1,7 +1,8 @@
 //! The public API of a package as lines, each of which is something that a program may rely on.
 //!
-//! `public-api` writes the items. Added here is what its lines do not tell: which items are *closed*, so that a program must
-//! name all their parts. These are structs and variants that can be written as literals, exhaustive enums, and traits.
+//! `public-api` writes the items. Added here is what its lines do not tell: which items are *closed*, so that
+//! a program must name all their parts. These are structs and variants that can be written as literals,
+//! exhaustive enums, and traits.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -68,7 +69,8 @@ fn implementation(block: &Impl, text: &str) -> Option<String> {
     Some(without_modules(text))
 }
 
-/// The line of an item in the `impl` that begins with `head`. Of a trait's items, only the types are chosen there.
+/// The line of an item in the `impl` that begins with `head`. Of a trait's items, only the types are chosen
+/// there.
 fn member(block: &Impl, head: &str, item: &Item, text: &str) -> Option<String> {
     let has_conditions = block.trait_.is_some() || !block.generics.params.is_empty();
     let line = if has_conditions { format!("{text} in {head}") } else { text.to_owned() };
@@ -106,7 +108,8 @@ fn declaration(package: &Crate, item: &Item, text: &str) -> Vec<String> {
     lines
 }
 
-/// What a program must name to write, match or implement the item, if it is closed. The fields of a tuple are in its own line.
+/// What a program must name to write, match or implement the item, if it is closed. The fields of a tuple are
+/// in its own line.
 fn needed_parts(package: &Crate, item: &Item) -> Option<Vec<Id>> {
     if item.attrs.contains(&Attribute::NonExhaustive) {
         return None;
@@ -144,8 +147,8 @@ fn path_at(text: &str) -> &str {
     text[..end].trim_end_matches(':')
 }
 
-/// Names this project's items by package and name only. Rustdoc names the module that defines an item of another package, and
-/// that one may be private.
+/// Names this project's items by package and name only. Rustdoc names the module that defines an item of
+/// another package, and that one may be private.
 fn without_modules(text: &str) -> String {
     let (mut done, mut rest) = (String::new(), text);
     while let Some(at) = rest.find(OURS) {

@@ -1,7 +1,8 @@
 //! Lists the public API of a package, and compares it with what a release has promised. `.ci/api.sh` runs it.
 //!
 //! - `openraft-api list JSON` prints the list for a file of rustdoc's JSON.
-//! - `openraft-api compare JSON LIST` prints what that package no longer keeps of the list, and then exits with 1.
+//! - `openraft-api compare JSON LIST` prints what that package no longer keeps of the list, and then exits
+//!   with 1.
 
 mod compare;
 mod list;

@@ -1,4 +1,5 @@
-//! The decoders of all crates by name, for the fuzz targets. `docs/internals/hostile-input.md` says how they are run.
+//! The decoders of all crates by name, for the fuzz targets. `docs/internals/hostile-input.md` says how they
+//! are run.
 
 use openraft_hostile::Decoder;
 

@@ -1,8 +1,9 @@
-//! Golden data: the bytes that a release wrote. Every later one writes the same value as the same bytes, and reads them
-//! as that value.
+//! Golden data: the bytes that a release wrote. Every later one writes the same value as the same bytes, and
+//! reads them as that value.
 //!
-//! A file of them has one value a line, `name: bytes in hexadecimal`, with spaces wherever they help to read it. It is
-//! written once, by the release whose bytes it holds, and never again: what a later release adds goes into a file of its own.
+//! A file of them has one value a line, `name: bytes in hexadecimal`, with spaces wherever they help to read
+//! it. It is written once, by the release whose bytes it holds, and never again: what a later release adds
+//! goes into a file of its own.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
@@ -52,12 +53,13 @@ impl Golden {
     }
 }
 
-/// Checks that this program writes and reads these values as the file at `path` has them. With `GOLDEN_WRITE=1`, a
-/// missing file is created, with `about` as its heading. An existing file is never changed.
+/// Checks that this program writes and reads these values as the file at `path` has them. With
+/// `GOLDEN_WRITE=1`, a missing file is created, with `about` as its heading. An existing file is never
+/// changed.
 ///
 /// # Panics
-/// If a value is written or read differently, or is missing from the file or the list. The message names each such
-/// value.
+/// If a value is written or read differently, or is missing from the file or the list. The message names each
+/// such value.
 pub fn check_golden(path: &Path, about: &str, values: &[Golden]) {
     if !path.exists() && std::env::var_os("GOLDEN_WRITE").is_some_and(|wanted| wanted == "1") {
         let about: String = about.lines().map(|line| format!("# {line}\n")).collect();

@@ -1,7 +1,8 @@
-//! Tests for decoders: generators of damaged input, and the rules that a decoder must follow with any input. Also
-//! golden data: bytes of an earlier release, which must stay readable.
+//! Tests for decoders: generators of damaged input, and the rules that a decoder must follow with any input.
+//! Also golden data: bytes of an earlier release, which must stay readable.
 //!
-//! Each crate that decodes foreign bytes lists its decoders ([`Decoder`]), and one of its tests checks them all:
+//! Each crate that decodes foreign bytes lists its decoders ([`Decoder`]), and one of its tests checks them
+//! all:
 //!
 //! ```
 //! openraft_hostile::feed_all(openraft_adapters::fuzzing::DECODERS);
@@ -41,12 +42,12 @@ const CASES: u32 = 10_000;
 /// Where all decoders are listed.
 const PAGE: &str = "docs/internals/hostile-input.md";
 
-/// Checks each decoder with its seeds, and with mutations of them. The inputs are the same every time. `PROPTEST_CASES`
-/// sets their number.
+/// Checks each decoder with its seeds, and with mutations of them. The inputs are the same every time.
+/// `PROPTEST_CASES` sets their number.
 ///
 /// # Panics
-/// If a decoder breaks a rule; the message has its name and the shortest failing input that was found. Also if it has
-/// no fuzz target, or is not listed in `docs/internals/hostile-input.md`.
+/// If a decoder breaks a rule; the message has its name and the shortest failing input that was found. Also
+/// if it has no fuzz target, or is not listed in `docs/internals/hostile-input.md`.
 pub fn feed_all(decoders: &[Decoder]) {
     assert!(!decoders.is_empty(), "no decoder is listed");
     for decoder in decoders {

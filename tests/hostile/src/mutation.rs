@@ -111,8 +111,8 @@ fn varint(mut number: u64) -> Vec<u8> {
     out
 }
 
-/// Mostly a seed with one to four mutations. Sometimes the beginning of one seed with the end of another, or random
-/// bytes.
+/// Mostly a seed with one to four mutations. Sometimes the beginning of one seed with the end of another, or
+/// random bytes.
 pub fn inputs(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let seed = || select(seeds.clone());
     let mutated = (seed(), vec(mutation(), 1..5)).prop_map(|(mut input, changes)| {

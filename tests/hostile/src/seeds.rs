@@ -6,8 +6,8 @@ use crate::{Cut, Decoder};
 /// How many places of a long input are tried.
 const PLACES: usize = 4_000;
 
-/// Checks three things for every seed. It is decoded and encoded to the same bytes. If it is truncated, it is refused,
-/// or is valid up to there. If it has a checksum, every flipped bit is noticed.
+/// Checks three things for every seed. It is decoded and encoded to the same bytes. If it is truncated, it is
+/// refused, or is valid up to there. If it has a checksum, every flipped bit is noticed.
 pub(crate) fn check(decoder: &Decoder) {
     let seeds = (decoder.seeds)();
     assert!(!seeds.is_empty(), "{} has no seeds", decoder.name);

@@ -6,8 +6,9 @@ use openraft_engine::{BasicNode, Membership, Replica};
 
 /// Whether every voter set keeps a majority when these stores are lost.
 ///
-/// Learners that wait for promotion count too, because the leader promotes them by itself, even if their store has
-/// damage that was not read yet. In the worst case, all lost learners become voters and no healthy one does.
+/// Learners that wait for promotion count too, because the leader promotes them by itself, even if their
+/// store has damage that was not read yet. In the worst case, all lost learners become voters and no healthy
+/// one does.
 pub(crate) fn survives(membership: &Membership<u64, BasicNode>, lost: &BTreeSet<Replica<u64>>) -> bool {
     let nodes = membership.nodes();
     let is_lost = |id: &u64| lost.contains(&Replica { node_id: *id, store_id: nodes[id].store_id });

@@ -1,4 +1,5 @@
-//! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw. `docs/internals/chaos.md` says more.
+//! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw.
+//! `docs/internals/chaos.md` says more.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -16,9 +17,9 @@ use openraft_tests::chaos::program;
 use openraft_tests::chaos::run::{Report, Settings, run};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs nodes of `raft-kv` in network namespaces, puts load on them, kills, pauses, cuts, fills, restarts, adds and
-/// removes them, and judges the histories of all operations. Needs root for namespaces and disks of limited size;
-/// without, it runs on loopback and says what it leaves out. With CI=true, it fails then.
+/// Runs nodes of `raft-kv` in network namespaces, puts load on them, kills, pauses, cuts, fills, restarts,
+/// adds and removes them, and judges the histories of all operations. Needs root for namespaces and disks of
+/// limited size; without, it runs on loopback and says what it leaves out. With CI=true, it fails then.
 #[derive(Parser)]
 struct Arguments {
     /// How long there is load, in seconds.
@@ -42,8 +43,8 @@ struct Arguments {
     /// Keep the directory in any case.
     #[arg(long)]
     keep: bool,
-    /// Begin with these faults, as in `kill,pause`, and fail if one of them was not made. One that cannot be made here is
-    /// not required, and the first lines say so.
+    /// Begin with these faults, as in `kill,pause`, and fail if one of them was not made. One that cannot be
+    /// made here is not required, and the first lines say so.
     #[arg(long, value_enum, value_delimiter = ',')]
     require: Vec<Kind>,
     /// Run on loopback even where namespaces can be made.
@@ -55,7 +56,8 @@ struct Arguments {
     /// How many keys the clients of a process share.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     keys: u64,
-    /// The pause of each client between two operations, in milliseconds. It keeps the history small enough to check.
+    /// The pause of each client between two operations, in milliseconds. It keeps the history small enough to
+    /// check.
     #[arg(long, default_value_t = 10)]
     rest_ms: u64,
 }
@@ -127,7 +129,8 @@ fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, Stri
             clients: arguments.clients,
             keys: arguments.keys,
             rest_ms: arguments.rest_ms,
-            // A short timeout makes clients write to the new leader while the one that was cut off still answers reads.
+            // A short timeout makes clients write to the new leader while the one that was cut off still
+            // answers reads.
             timeout_ms: 1_000,
         },
     };

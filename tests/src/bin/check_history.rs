@@ -12,9 +12,9 @@ use openraft_tests::history::{check, read_lines};
 
 /// Checks whether histories of operations on a key-value store are linearizable, key by key.
 ///
-/// A file holds one operation a line, as JSON: client, op (put, get, cas, delete), key, value, expect, call_ns, return_ns,
-/// outcome (ok, fail, unknown), read. Ends with 0 if all are linearizable, 1 if one is not, 2 if one cannot be read, 3 if it
-/// could not be decided of one.
+/// A file holds one operation a line, as JSON: client, op (put, get, cas, delete), key, value, expect,
+/// call_ns, return_ns, outcome (ok, fail, unknown), read. Ends with 0 if all are linearizable, 1 if one is
+/// not, 2 if one cannot be read, 3 if it could not be decided of one.
 #[derive(Parser)]
 #[command(name = "check-history")]
 struct Arguments {

@@ -1,5 +1,5 @@
-//! Searches the scopes of `openraft_tests::explore`, and prints the result of each. Exits with 1 if it found a
-//! violation, did not reach an expected state, or gave up.
+//! Searches the scopes of `openraft_tests::explore`, and prints the result of each. Exits with 1 if it found
+//! a violation, did not reach an expected state, or gave up.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 /// Searches every order of events, within stated bounds, of real engines and their flow control.
 #[derive(Parser)]
 struct Arguments {
-    /// How far the scopes reach: `ci` ends within minutes, `full` too if it is optimized, and `long` within an hour.
+    /// How far the scopes reach: `ci` ends within minutes, `full` too if it is optimized, and `long` within
+    /// an hour.
     #[arg(long, value_enum, default_value = "ci")]
     scope: Reach,
     /// Only the scopes of these names.
@@ -28,8 +29,8 @@ struct Arguments {
     /// How many scopes are searched at once.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Override a budget of the scopes, as `name=times` with a name from `--list`. Use it to find out what a larger
-    /// search costs.
+    /// Override a budget of the scopes, as `name=times` with a name from `--list`. Use it to find out what a
+    /// larger search costs.
     #[arg(long, value_parser = parse_budget)]
     budget: Vec<(String, u8)>,
     /// Seconds after which a scope's search is given up, and is not complete.

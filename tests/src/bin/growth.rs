@@ -10,7 +10,8 @@ use clap::Parser;
 /// Exit codes: 0 if nothing grows; 1 if something does; 2 if it could not be run.
 #[derive(Parser)]
 struct Arguments {
-    /// The path of the program `graph`, of the package graph-partitions. Build it with --release, or leaked tasks hardly show.
+    /// The path of the program `graph`, of the package graph-partitions. Build it with --release, or leaked
+    /// tasks hardly show.
     #[arg(long)]
     graph: PathBuf,
     /// How long it watches, in seconds. A shorter run notices only faster leaks.

@@ -33,14 +33,15 @@ struct Arguments {
     /// Reuses the stored results of defects that have not changed.
     #[arg(long)]
     resume: bool,
-    /// Stores the results in tests/planted/results.json, and writes docs/internals/planted-defects.md. Everything else must be
-    /// committed, because each result names its commit.
+    /// Stores the results in tests/planted/results.json, and writes docs/internals/planted-defects.md.
+    /// Everything else must be committed, because each result names its commit.
     #[arg(long)]
     write: bool,
     /// Seconds after which a search is given up, which counts as not noticed.
     #[arg(long, default_value_t = 600)]
     search_seconds: u64,
-    /// Only drops the stored results that no longer count, and writes docs/internals/planted-defects.md from the others.
+    /// Only drops the stored results that no longer count, and writes docs/internals/planted-defects.md from
+    /// the others.
     #[arg(long)]
     page: bool,
     /// Only checks that the code compiles with all defects in it.

@@ -1,5 +1,5 @@
-//! Simulates clusters with many seeds, and prints a summary. After a violation, it prints the seed, the step, the
-//! shortest command that repeats it, and the last events.
+//! Simulates clusters with many seeds, and prints a summary. After a violation, it prints the seed, the step,
+//! the shortest command that repeats it, and the last events.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -18,8 +18,8 @@ struct Arguments {
     /// The seeds to run, `from..to`.
     #[arg(long, value_parser = parse_range, default_value = "0..100")]
     seeds: Range<u64>,
-    /// Steps of each run before its cluster is healed: delivered messages, I/O completions, timers, client operations and
-    /// faults.
+    /// Steps of each run before its cluster is healed: delivered messages, I/O completions, timers, client
+    /// operations and faults.
     #[arg(long, default_value_t = 20_000)]
     steps: u64,
     /// How many seeds run at once. The results do not depend on it.

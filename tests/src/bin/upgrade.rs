@@ -1,5 +1,5 @@
-//! Upgrades a cluster of `raft-kv` from one release to another and back, one node at a time, under load, and judges what
-//! clients saw.
+//! Upgrades a cluster of `raft-kv` from one release to another and back, one node at a time, under load, and
+//! judges what clients saw.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -11,20 +11,22 @@ use clap::Parser;
 use openraft_tests::chaos::program;
 use openraft_tests::upgrade::{Settings, Story, run};
 
-/// Starts three nodes of one release on loopback, replaces them one by one by those of another, back, and forth again; then
-/// raises the version of the cluster. Without `go-back`, the first release must then be refused. On the way, the cluster changes to TLS and
-/// back.
-/// Exit codes: 0 if nothing was lost, refused or out of order; 1 if something was; 2 if it could not be run.
+/// Starts three nodes of one release on loopback, replaces them one by one by those of another, back, and
+/// forth again; then raises the version of the cluster. Without `go-back`, the first release must then be
+/// refused. On the way, the cluster changes to TLS and back. Exit codes: 0 if nothing was lost, refused or
+/// out of order; 1 if something was; 2 if it could not be run.
 #[derive(Parser)]
 struct Arguments {
     /// What is done. The description above is that of the first story.
     #[arg(long, value_enum, default_value_t)]
     story: Story,
-    /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is built.
+    /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is
+    /// built.
     #[arg(long, default_value = "deae7ef")]
     from: String,
-    /// The release to go to, in the same form, or `next-release`: this workspace with a made-up message, entry and file format, which
-    /// must not be used before the version of the cluster allows it. Without it, the program of this workspace.
+    /// The release to go to, in the same form, or `next-release`: this workspace with a made-up message,
+    /// entry and file format, which must not be used before the version of the cluster allows it. Without it,
+    /// the program of this workspace.
     #[arg(long)]
     to: Option<String>,
     /// How long there is load in each phase, at least, in seconds.

@@ -1,5 +1,5 @@
-//! Walks README and guide from a fresh clone of this checkout: runs every command and program on them and compares what
-//! comes out. A failure names page, line and command.
+//! Walks README and guide from a fresh clone of this checkout: runs every command and program on them and
+//! compares what comes out. A failure names page, line and command.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -110,7 +110,8 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The profile of the workspace, for the packages beside the clone too. So their dependencies are compiled only once.
+/// The profile of the workspace, for the packages beside the clone too. So their dependencies are compiled
+/// only once.
 const PROFILE: &str = "[profile.dev]
 debug = false
 lto = \"off\"
@@ -118,8 +119,8 @@ incremental = false
 codegen-units = 4
 ";
 
-/// The walk's temporary directory. Its name is always the same, so that the target directory does not grow with each
-/// walk.
+/// The walk's temporary directory. Its name is always the same, so that the target directory does not grow
+/// with each walk.
 struct ScratchDir {
     path: PathBuf,
     keep: bool,

@@ -53,16 +53,16 @@ struct Node {
     joins: bool,
     /// Whether its process may end by itself, as on a full disk.
     may_end: bool,
-    /// Whether it is joining and has not served yet. Then it may exit, because a member with an outdated membership may
-    /// refuse it.
+    /// Whether it is joining and has not served yet. Then it may exit, because a member with an outdated
+    /// membership may refuse it.
     joining: bool,
     /// Parts of error messages that its log may contain, because of the faults that it has had.
     expected_words: Vec<&'static str>,
 }
 
 impl Cluster {
-    /// A cluster that `founders` nodes are to form; nothing runs yet. There is a disk for every node that may take part.
-    /// `options` are given to every node besides its own.
+    /// A cluster that `founders` nodes are to form; nothing runs yet. There is a disk for every node that may
+    /// take part. `options` are given to every node besides its own.
     pub fn new(
         program: PathBuf,
         network: Network,
@@ -158,8 +158,8 @@ impl Cluster {
         self.defects.lock().push(what);
     }
 
-    /// From its next start on, node `id` runs `program` with `options`, besides those of all nodes. Clients and administrator
-    /// keep theirs.
+    /// From its next start on, node `id` runs `program` with `options`, besides those of all nodes. Clients
+    /// and administrator keep theirs.
     pub(crate) fn set_program(&self, id: u64, program: &Path, options: Vec<String>) {
         let mut node = self.node(id);
         (node.program, node.options) = (program.to_owned(), options);
@@ -248,8 +248,8 @@ impl Cluster {
         self.signal(id, "CONT")
     }
 
-    /// Sends a signal, named as for `kill`. This also succeeds for a process that has exited and was not waited for
-    /// yet.
+    /// Sends a signal, named as for `kill`. This also succeeds for a process that has exited and was not
+    /// waited for yet.
     fn signal(&self, id: u64, name: &str) -> Result<(), String> {
         let node = self.node(id);
         let child = node.child.as_ref().ok_or_else(|| format!("node {id} does not run"))?;
@@ -445,7 +445,8 @@ impl Cluster {
         }
     }
 
-    /// Everything that node `id` holds once it has caught up with what was acknowledged, as lines of key and value.
+    /// Everything that node `id` holds once it has caught up with what was acknowledged, as lines of key and
+    /// value.
     pub(super) fn export(&self, id: u64, to: &Path) -> Result<String, String> {
         let (address, to) = (self.network.address(id), to.to_string_lossy());
         let arguments = ["export", "--endpoints", &address, "--timeout-ms", "60000", "-o", &to];

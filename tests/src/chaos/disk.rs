@@ -86,8 +86,8 @@ impl Disk {
 
     /// Gives the room back.
     pub(super) fn free(&self) -> io::Result<()> {
-        // Emptied first: a process that another thread has just forked may hold the file for a moment longer, and with it its
-        // room.
+        // Emptied first: a process that another thread has just forked may hold the file for a moment longer,
+        // and with it its room.
         let emptied = File::options().write(true).open(self.filling()).and_then(|file| file.set_len(0));
         match emptied.and_then(|()| fs::remove_file(self.filling())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -95,8 +95,8 @@ impl Disk {
         }
     }
 
-    /// Changes a byte that was written to a snapshot or to the log, and says which. `place`, below 1,000, decides on it. The
-    /// node must not run.
+    /// Changes a byte that was written to a snapshot or to the log, and says which. `place`, below 1,000,
+    /// decides on it. The node must not run.
     pub(super) fn damage(&self, files: DataFiles, place: usize) -> io::Result<String> {
         let (directory, first) = match files {
             DataFiles::Snapshots => ("snapshots", 0),

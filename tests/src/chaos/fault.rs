@@ -1,5 +1,5 @@
-//! The kinds of faults, and how they are drawn. A draw depends only on the seed. The affected nodes are chosen when the
-//! fault begins.
+//! The kinds of faults, and how they are drawn. A draw depends only on the seed. The affected nodes are
+//! chosen when the fault begins.
 
 use std::fmt;
 
@@ -22,14 +22,15 @@ pub enum Kind {
     CutOneWay,
     /// The link of two nodes is cut, one way or both.
     CutLink,
-    /// The nodes are split into two halves that cannot reach each other. Clients reach both. With an even number of
-    /// nodes, one variant leaves neither half a majority.
+    /// The nodes are split into two halves that cannot reach each other. Clients reach both. With an even
+    /// number of nodes, one variant leaves neither half a majority.
     Split,
     /// The disk of one node is filled, freed later, and the node started again if it has ended.
     DiskFull,
     /// SIGKILL to one node, some bytes of whose log and snapshots are changed; started again with its data.
     Damage,
-    /// SIGKILL to all nodes at once, and one byte of the log or of a snapshot of each is changed; started again.
+    /// SIGKILL to all nodes at once, and one byte of the log or of a snapshot of each is changed; started
+    /// again.
     DamageAll,
     /// A node joins: a new one, or one that was removed and comes back wiped.
     Join,
@@ -70,7 +71,8 @@ impl Kind {
         matches!(self, Self::KillAll | Self::DamageAll | Self::Split | Self::RollingRestart)
     }
 
-    /// Whether the cluster may refuse it, or not be affected. If any other fault cannot be injected, the run fails.
+    /// Whether the cluster may refuse it, or not be affected. If any other fault cannot be injected, the run
+    /// fails.
     pub fn may_fail(self) -> bool {
         matches!(self, Self::DiskFull | Self::Remove | Self::Transfer)
     }
@@ -107,7 +109,8 @@ pub struct Draw {
 }
 
 impl Draw {
-    /// Draws a fault of one of `kinds`, which must not be empty. Every draw uses the same amount of random numbers.
+    /// Draws a fault of one of `kinds`, which must not be empty. Every draw uses the same amount of random
+    /// numbers.
     pub fn next(rng: &mut SmallRng, kinds: &[(Kind, u32)]) -> Self {
         let total: u32 = kinds.iter().map(|(_, weight)| weight).sum();
         let mut left = rng.random_range(0..total);

@@ -1,8 +1,8 @@
-//! Injects faults into a cluster of processes, each on its own thread, and never more at once than the protocol
-//! tolerates.
+//! Injects faults into a cluster of processes, each on its own thread, and never more at once than the
+//! protocol tolerates.
 //!
-//! A fault *claims* the nodes that it affects until they serve as voters again. A majority of the members is never
-//! claimed, except by faults that run alone. Those leave a copy of all data on some node.
+//! A fault *claims* the nodes that it affects until they serve as voters again. A majority of the members is
+//! never claimed, except by faults that run alone. Those leave a copy of all data on some node.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +19,8 @@ use super::fault::{Draw, Kind};
 use super::load;
 use super::net::Place;
 
-/// If a node takes longer to serve again after a fault, the report mentions it. It is a defect only if the node does
-/// not serve at the end.
+/// If a node takes longer to serve again after a fault, the report mentions it. It is a defect only if the
+/// node does not serve at the end.
 const RETURN_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How often a change of the members is ordered again while its outcome is not known.
@@ -79,8 +79,8 @@ impl<'a> Inflictor<'a> {
         Self { cluster, stopping, state: Mutex::default() }
     }
 
-    /// Draws faults from `seed` until `until`, and heals all of them: at first one of each kind in `first`, in this order
-    /// and none beside another, then any of `kinds`.
+    /// Draws faults from `seed` until `until`, and heals all of them: at first one of each kind in `first`,
+    /// in this order and none beside another, then any of `kinds`.
     pub fn run(&self, seed: u64, first: &[Kind], kinds: &[(Kind, u32)], until: Instant) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut first = first.iter();

@@ -24,8 +24,8 @@ pub struct Kind {
     pub consistency: &'static str,
 }
 
-/// The load processes of a run. They do not delete, because a read that finds no value does not show which write it has
-/// seen.
+/// The load processes of a run. They do not delete, because a read that finds no value does not show which
+/// write it has seen.
 pub const KINDS: [Kind; 3] = [
     Kind { name: "at the leader", mix: "put=40,get=40,cas=20", consistency: "linearizable" },
     Kind { name: "reads by lease", mix: "put=40,get=50,cas=10", consistency: "lease" },
@@ -89,8 +89,8 @@ impl Load {
         Ok(Self { kind, child, history, result, log })
     }
 
-    /// Waits for the process to end, and returns the path of its history. If no operation was answered, records a
-    /// defect of `cluster`.
+    /// Waits for the process to end, and returns the path of its history. If no operation was answered,
+    /// records a defect of `cluster`.
     ///
     /// # Errors
     /// If there is no whole history, or it does not end before `end`.
@@ -102,7 +102,8 @@ impl Load {
         if !status.success() {
             let said = std::fs::read_to_string(&self.log).unwrap_or_default();
             let what = format!("the load ({name}) ended with {status}: {}", said.trim());
-            // It prints its result once every operation is in the history, and fails then if none was answered.
+            // It prints its result once every operation is in the history, and fails then if none was
+            // answered.
             if !std::fs::metadata(&self.result).is_ok_and(|result| result.len() > 0) {
                 return Err(what);
             }
@@ -112,8 +113,8 @@ impl Load {
     }
 }
 
-/// Some seconds of large values, of which nothing is recorded: about 20 MB more in every log, so that every store needs
-/// more room than it had.
+/// Some seconds of large values, of which nothing is recorded: about 20 MB more in every log, so that every
+/// store needs more room than it had.
 ///
 /// # Errors
 /// If the process could not be run. Unanswered writes are no error.

@@ -1,12 +1,13 @@
-//! Chaos on real processes: nodes of `raft-kv` in network namespaces, under load, while they are killed, paused, cut off,
-//! filled up, restarted, added and removed; and then a verdict on everything that the clients saw.
+//! Chaos on real processes: nodes of `raft-kv` in network namespaces, under load, while they are killed,
+//! paused, cut off, filled up, restarted, added and removed; and then a verdict on everything that the
+//! clients saw.
 //!
-//! - [`fault`]: the kinds of faults, drawn from a seed; [`inflict`]: carries them out, never more than the protocol
-//!   survives.
-//! - [`cluster`]: the processes; [`net`]: where they live and how links are cut; [`disk`]: their disks; `shell`: commands
-//!   of the system.
-//! - [`load`]: `raft-kv bench`, which records histories; [`verdict`]: checks them; [`windows`]: the times without an
-//!   acknowledged write, and their causes.
+//! - [`fault`]: the kinds of faults, drawn from a seed; [`inflict`]: carries them out, never more than the
+//!   protocol survives.
+//! - [`cluster`]: the processes; [`net`]: where they live and how links are cut; [`disk`]: their disks;
+//!   `shell`: commands of the system.
+//! - [`load`]: `raft-kv bench`, which records histories; [`verdict`]: checks them; [`windows`]: the times
+//!   without an acknowledged write, and their causes.
 //! - [`program`]: where `raft-kv` comes from. [`run`]: a whole run, and its report.
 //!
 //! `bin/chaos` runs it; `docs/internals/chaos.md` says how to read what it prints.
@@ -29,8 +30,8 @@ pub mod windows;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The clock of the histories: monotonic nanoseconds since 1970. It reads the system time once, as `raft-kv bench`
-/// does.
+/// The clock of the histories: monotonic nanoseconds since 1970. It reads the system time once, as
+/// `raft-kv bench` does.
 pub fn clock_ns() -> u64 {
     static STARTED: OnceLock<(Instant, u64)> = OnceLock::new();
     let (instant, ns) = STARTED.get_or_init(|| {

@@ -1,5 +1,5 @@
-//! The network of a run. Each process has a network namespace, and a bridge in another one connects them and can cut
-//! links. If namespaces are not available, all use loopback.
+//! The network of a run. Each process has a network namespace, and a bridge in another one connects them and
+//! can cut links. If namespaces are not available, all use loopback.
 
 use std::process::Command;
 

@@ -32,8 +32,9 @@ pub fn build() -> Result<PathBuf, String> {
 /// The name of the made-up next release, for [`find`].
 pub const NEXT_RELEASE: &str = "next-release";
 
-/// The program that `given` names: its path; a revision of this repository; or [`NEXT_RELEASE`], which is this workspace with
-/// a made-up addition of every kind. What is built is not optimized, and kept in this program's target directory.
+/// The program that `given` names: its path; a revision of this repository; or [`NEXT_RELEASE`], which is
+/// this workspace with a made-up addition of every kind. What is built is not optimized, and kept in this
+/// program's target directory.
 ///
 /// # Errors
 /// If it is none of them, or cannot be built.

@@ -21,8 +21,8 @@ use crate::may_leave_out;
 /// Nodes that may join besides those that form the cluster.
 pub const JOINERS: u64 = 2;
 
-/// How long the members may take to serve after everything is healed, and the cluster to form. Much longer than it
-/// takes, because the machine may be busy: only a defect reaches it.
+/// How long the members may take to serve after everything is healed, and the cluster to form. Much longer
+/// than it takes, because the machine may be busy: only a defect reaches it.
 const HEALED_PATIENCE: Duration = Duration::from_secs(180);
 
 /// The last part of a run has no faults. Its length is that of the run divided by this.
@@ -46,7 +46,8 @@ pub struct Settings {
     pub nodes: u64,
     /// Whether to run on loopback even where namespaces can be made.
     pub loopback: bool,
-    /// The faults that come first. The run fails if one was not injected, unless this machine does not support it.
+    /// The faults that come first. The run fails if one was not injected, unless this machine does not
+    /// support it.
     pub required: Vec<Kind>,
     /// The load of each process.
     pub amount: Amount,
@@ -154,7 +155,8 @@ impl Observations {
     }
 }
 
-/// Creates network, disks and nodes, but starts none. Adds to `text` which faults this machine does not support.
+/// Creates network, disks and nodes, but starts none. Adds to `text` which faults this machine does not
+/// support.
 fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     let total = settings.nodes + JOINERS;
     let made = if settings.loopback { Err("as was asked".to_owned()) } else { Network::namespaces(total) };
@@ -185,8 +187,8 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
         may_leave_out(&format!("full disks ({reason})"))?;
         let _ = writeln!(text, "chaos: no disks of limited size ({reason}); left out: full disks");
     }
-    // A leader that was cut off steps down only after the longest election timeout, while another node campaigns much
-    // earlier. In between, a wrong lease would cause stale reads.
+    // A leader that was cut off steps down only after the longest election timeout, while another node
+    // campaigns much earlier. In between, a wrong lease would cause stale reads.
     let elections = ["--lease-reads", "--election-max-ms", "3000"];
     let storage = ["--snapshot-every", "3000", "--snapshot-keep", "300", "--cache-mb", "16"];
     let options = elections.into_iter().chain(storage).map(str::to_owned).collect();

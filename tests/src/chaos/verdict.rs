@@ -1,5 +1,5 @@
-//! The checks after a run: the history is linearizable, every node has all acknowledged writes, and no node has logged
-//! an unexpected error.
+//! The checks after a run: the history is linearizable, every node has all acknowledged writes, and no node
+//! has logged an unexpected error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufReader;
@@ -31,8 +31,8 @@ pub fn read_histories(paths: &[PathBuf]) -> Result<Vec<Operation>, String> {
     Ok(all)
 }
 
-/// Reads all keys of `operations` on node `id`, as one read each. The node has caught up with all that was acknowledged
-/// before.
+/// Reads all keys of `operations` on node `id`, as one read each. The node has caught up with all that was
+/// acknowledged before.
 ///
 /// # Errors
 /// If it does not give them.
@@ -69,11 +69,12 @@ fn value_name(value: &str) -> String {
     if value.len() == VALUE_BYTES && !name.contains('.') { name.to_owned() } else { value.to_owned() }
 }
 
-/// Describes the acknowledged writes that are certainly lost: a final read found no value, or a value that such a write
-/// had overwritten. This check is weaker than linearizability, but independent of its checker.
+/// Describes the acknowledged writes that are certainly lost: a final read found no value, or a value that
+/// such a write had overwritten. This check is weaker than linearizability, but independent of its checker.
 pub fn lost_writes(operations: &[Operation], finals: &[Operation]) -> Vec<String> {
     let is_write = |operation: &&Operation| matches!(operation.op, Op::Put | Op::Cas);
-    // For each value, when its write was certainly over; for each key, the acknowledged write that began last.
+    // For each value, when its write was certainly over; for each key, the acknowledged write that began
+    // last.
     let mut over: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     let mut latest: BTreeMap<&str, &Operation> = BTreeMap::new();
     for write in operations.iter().filter(is_write) {
@@ -105,8 +106,8 @@ pub fn lost_writes(operations: &[Operation], finals: &[Operation]) -> Vec<String
     lost
 }
 
-/// The error of a joining node that was refused, perhaps by a member with an outdated membership. The run mentions
-/// this, and starts the node again.
+/// The error of a joining node that was refused, perhaps by a member with an outdated membership. The run
+/// mentions this, and starts the node again.
 const REFUSED: &str = "the node cannot become a member of its cluster";
 
 /// The unexpected errors in a node's log. Those that contain one of `expected` are allowed.
@@ -148,8 +149,8 @@ mod tests {
             operation(Op::Cas, Some("c"), 5, Some(7)),
             operation(Op::Put, Some("d"), 1, None),
         ];
-        // These may be the final value: they are concurrent with the last acknowledged write, or their outcome is
-        // unknown.
+        // These may be the final value: they are concurrent with the last acknowledged write, or their
+        // outcome is unknown.
         for there in ["b", "c", "d"] {
             assert_eq!(lost_writes(&writes, &found(Some(there))), [""; 0], "{there}");
         }

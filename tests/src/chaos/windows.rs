@@ -1,5 +1,5 @@
-//! Finds the times without an acknowledged write, and the faults that were active then. Reads do not count, because a
-//! lease or a follower may answer them while nothing can be written.
+//! Finds the times without an acknowledged write, and the faults that were active then. Reads do not count,
+//! because a lease or a follower may answer them while nothing can be written.
 
 use super::inflict::Inflicted;
 use crate::history::{Op, Operation, Outcome};
@@ -10,8 +10,8 @@ pub const LISTED_NS: u64 = 1_000_000_000;
 /// How long a fault may have effects after its nodes serve again. Clients must reconnect and find the leader.
 const AFTERMATH_NS: u64 = 2_000_000_000;
 
-/// The longest part of a window that may pass without an active fault. An election takes a second or two, and a restart
-/// of all nodes on a busy machine has taken ten.
+/// The longest part of a window that may pass without an active fault. An election takes a second or two, and
+/// a restart of all nodes on a busy machine has taken ten.
 pub const TOLERATED_NS: u64 = 30_000_000_000;
 
 /// A time without an acknowledged write.
@@ -46,7 +46,8 @@ pub fn written(operations: &[Operation]) -> Vec<u64> {
     operations.iter().filter(is_written).filter_map(|operation| operation.return_ns).collect()
 }
 
-/// The times between acknowledgements, in order. `times` need not be in order; `until` is when the run was over.
+/// The times between acknowledgements, in order. `times` need not be in order; `until` is when the run was
+/// over.
 pub fn windows(mut times: Vec<u64>, begin: u64, until: u64) -> Vec<Window> {
     times.retain(|time| (begin..=until).contains(time));
     times.extend([begin, until]);

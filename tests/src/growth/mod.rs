@@ -1,5 +1,5 @@
-//! Watches whether real processes grow. Five nodes of `graph-partitions`, with sixteen groups, are idle for a while. Then they
-//! get requests that change their data but do not add to it.
+//! Watches whether real processes grow. Five nodes of `graph-partitions`, with sixteen groups, are idle for a
+//! while. Then they get requests that change their data but do not add to it.
 //!
 //! - `usage`: what a process holds, and what counts as growth.
 
@@ -42,8 +42,8 @@ struct Node {
     child: Process,
 }
 
-/// Runs the program `graph` in `dir`, idle for the first half of `duration` and busy for the second. Prints what each node
-/// holds, and returns whether none has grown.
+/// Runs the program `graph` in `dir`, idle for the first half of `duration` and busy for the second. Prints
+/// what each node holds, and returns whether none has grown.
 ///
 /// # Errors
 /// If a node cannot be started or watched, or a request fails.

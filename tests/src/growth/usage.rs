@@ -7,7 +7,8 @@ use std::{fmt, fs, io};
 /// How much the memory may rise without a leak, in KiB: the allocator does not give back all that is freed.
 const MEMORY_SLACK_KIB: u64 = 256;
 
-/// How much memory a write may keep. A node knows where each entry is in its log, until a snapshot lets it purge them.
+/// How much memory a write may keep. A node knows where each entry is in its log, until a snapshot lets it
+/// purge them.
 const BYTES_PER_WRITE: u64 = 128;
 
 /// How far the counts may rise without a leak: threads and connections come and go.
@@ -65,8 +66,8 @@ impl Trend {
         self.0.push((usage, writes));
     }
 
-    /// Compares the middle third of the time with the last. The first third is for caches and pools to fill. Each third is
-    /// judged by its median, so that a peak does not count.
+    /// Compares the middle third of the time with the last. The first third is for caches and pools to fill.
+    /// Each third is judged by its median, so that a peak does not count.
     pub(super) fn changes(&self) -> Result<Vec<Change>, String> {
         let third = self.0.len() / 3;
         if third < 3 {

@@ -21,8 +21,8 @@ pub struct Check {
     runs: &'static [&'static str],
     /// The programs that it runs, one after the other.
     programs: &'static [Program],
-    /// The time limit. A test that exceeds it hangs, and so has noticed the defect. A search that exceeds it has only
-    /// given up.
+    /// The time limit. A test that exceeds it hangs, and so has noticed the defect. A search that exceeds it
+    /// has only given up.
     limit: Duration,
     searches: bool,
 }
@@ -267,13 +267,13 @@ pub struct Executable {
     directory: PathBuf,
 }
 
-/// Packages that are named together whenever one of them is built, so that cargo builds what they have in common with the
-/// same features, once.
+/// Packages that are named together whenever one of them is built, so that cargo builds what they have in
+/// common with the same features, once.
 const BUILT_TOGETHER: &[&[&str]] =
     &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP]];
 
-/// Cargo builds the programs of a package, with the same features, along with the tests that it has in files of their
-/// own. This is one such test.
+/// Cargo builds the programs of a package, with the same features, along with the tests that it has in files
+/// of their own. This is one such test.
 const BESIDE_THE_PROGRAMS: &str = "scenarios";
 
 /// Builds what `checks` run.
@@ -352,7 +352,8 @@ fn executables(messages: &[u8]) -> Executables {
     executables
 }
 
-/// The name in cargo's id of a package: `…/directory#name@version`, or `…/name#version` where the two are one.
+/// The name in cargo's id of a package: `…/directory#name@version`, or `…/name#version` where the two are
+/// one.
 fn package_name(id: &str) -> Option<&str> {
     let (path, rest) = id.rsplit_once('#')?;
     rest.split_once('@').map(|(name, _)| name).or_else(|| path.rsplit('/').next())
@@ -365,8 +366,8 @@ impl Check {
         defect.edits.iter().any(|edit| runs(&edit.file))
     }
 
-    /// Runs it, with the defect of that number in force, and no longer than `search` if it searches. Its programs have
-    /// been built.
+    /// Runs it, with the defect of that number in force, and no longer than `search` if it searches. Its
+    /// programs have been built.
     ///
     /// # Errors
     /// If a program is missing or cannot be started.

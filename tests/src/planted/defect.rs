@@ -76,8 +76,8 @@ impl Defect {
         Ok(files)
     }
 
-    /// A hash of the edits' text. It shows whether a stored result is for the present version of this defect. A defect
-    /// that has only moved to another file is the same.
+    /// A hash of the edits' text. It shows whether a stored result is for the present version of this defect.
+    /// A defect that has only moved to another file is the same.
     pub fn fingerprint(&self) -> String {
         let text: String = self.edits.iter().map(|edit| format!("{}\n{}\n", edit.find, edit.put)).collect();
         // FNV-1a, 64 bits.

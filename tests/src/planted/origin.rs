@@ -25,7 +25,8 @@ impl Commit {
     /// The commit of the workspace at `root`.
     ///
     /// # Errors
-    /// If files other than the results differ from it, because then no commit has the code that would be tested.
+    /// If files other than the results differ from it, because then no commit has the code that would be
+    /// tested.
     pub fn of(root: &Path) -> Result<Self, String> {
         let changed =
             git(root, &["status", "--porcelain", "--", ".", &format!(":!{KEPT}"), &format!(":!{PAGE}")])?;
@@ -90,8 +91,8 @@ impl Tests {
         Ok(())
     }
 
-    /// Whether the test that the verdict names is still there, or one of its scenarios. Searches and simulations name no test,
-    /// but the invariant that was broken.
+    /// Whether the test that the verdict names is still there, or one of its scenarios. Searches and
+    /// simulations name no test, but the invariant that was broken.
     pub fn have(&self, verdict: &Verdict) -> bool {
         let Verdict::Noticed { by, .. } = verdict else { return true };
         let names_tests =

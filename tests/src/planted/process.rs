@@ -1,4 +1,5 @@
-//! Runs a program with limits on time and memory, and finds the time and the cause of a failure in its output.
+//! Runs a program with limits on time and memory, and finds the time and the cause of a failure in its
+//! output.
 
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "real programs take real time")]
 

@@ -16,8 +16,8 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Updates the copy in `directory` from the workspace at `root`. The files in `other` get the given content
-    /// instead. Unchanged files are not written, so that cargo does not build them again.
+    /// Updates the copy in `directory` from the workspace at `root`. The files in `other` get the given
+    /// content instead. Unchanged files are not written, so that cargo does not build them again.
     ///
     /// # Errors
     /// If a file cannot be read or written.
@@ -28,8 +28,8 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// Runs `work` while `defect` is planted, and then removes the defect. If this process is killed meanwhile, the
-    /// next [`copy`](Self::copy) removes it.
+    /// Runs `work` while `defect` is planted, and then removes the defect. If this process is killed
+    /// meanwhile, the next [`copy`](Self::copy) removes it.
     ///
     /// # Errors
     /// If a change of the defect does not apply, or a file cannot be written.

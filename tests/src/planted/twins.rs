@@ -1,8 +1,9 @@
-//! All defects compiled at once: each in a twin of the function that it changes, chosen when a program starts.
+//! All defects compiled at once: each in a twin of the function that it changes, chosen when a program
+//! starts.
 //!
-//! A build for each defect would take hours. So each function with defects gets a *twin* for each of them: a copy with
-//! that defect. The original reads the number of the active defect from the environment, and calls its twin. If no twin
-//! is possible, as for a trait's method, the defect is [built alone](Woven::numbers).
+//! A build for each defect would take hours. So each function with defects gets a *twin* for each of them: a
+//! copy with that defect. The original reads the number of the active defect from the environment, and calls
+//! its twin. If no twin is possible, as for a trait's method, the defect is [built alone](Woven::numbers).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,7 +32,8 @@ const CRATES: &[(&str, &str)] = &[
 pub struct Woven {
     /// The files that differ from the workspace, with their content.
     pub files: BTreeMap<String, String>,
-    /// The numbers of the defects that have twins; those without are planted by changing the file, and built alone.
+    /// The numbers of the defects that have twins; those without are planted by changing the file, and built
+    /// alone.
     pub numbers: BTreeMap<String, u32>,
 }
 
@@ -147,8 +149,8 @@ pub fn is_planted(number: u32) -> bool {{
     )
 }
 
-/// Finds the functions in source that rustfmt has formatted. A function ends at the first closing brace with the
-/// indentation of its first line.
+/// Finds the functions in source that rustfmt has formatted. A function ends at the first closing brace with
+/// the indentation of its first line.
 fn functions(text: &str) -> Vec<Function> {
     let mut functions = Vec::new();
     let mut of_a_trait = false;

@@ -1,4 +1,5 @@
-//! The stories of clusters with a token or with TLS. They follow `docs/tokens.md` and `docs/upgrading.md` step by step.
+//! The stories of clusters with a token or with TLS. They follow `docs/tokens.md` and `docs/upgrading.md`
+//! step by step.
 
 use std::path::{Path, PathBuf};
 

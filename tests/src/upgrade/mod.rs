@@ -1,6 +1,7 @@
-//! Tests an upgrade and the way back. Under load, real nodes are replaced one by one by those of another release, on
-//! the same directories. The cluster also changes from plain text to TLS and back. The processes and the checks are
-//! those of [`chaos`](crate::chaos). `access` has the stories of clusters with a token or with TLS.
+//! Tests an upgrade and the way back. Under load, real nodes are replaced one by one by those of another
+//! release, on the same directories. The cluster also changes from plain text to TLS and back. The processes
+//! and the checks are those of [`chaos`](crate::chaos). `access` has the stories of clusters with a token or
+//! with TLS.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -73,8 +74,8 @@ struct Upgrade<'a> {
     /// The certificate of all nodes and clients.
     certificate: Files,
     histories: Vec<PathBuf>,
-    /// Whether the two programs are of different releases. Then a directory needs `go-back` before the earlier one opens it. The
-    /// made-up release writes nothing new before the version is raised.
+    /// Whether the two programs are of different releases. Then a directory needs `go-back` before the
+    /// earlier one opens it. The made-up release writes nothing new before the version is raised.
     needs_go_back: bool,
     /// How many writes had an unknown outcome so far.
     unknown: u64,
@@ -254,7 +255,8 @@ impl Upgrade<'_> {
         }
     }
 
-    /// Checks that the version is not raised while only node 1 runs the later program, if that program knows a newer version.
+    /// Checks that the version is not raised while only node 1 runs the later program, if that program knows
+    /// a newer version.
     fn raising_is_refused(&self) -> Result<(), String> {
         let status: Value = serde_json::from_str(&self.command(&["status", "--json"])?)
             .map_err(|error| format!("the status is no JSON: {error}"))?;
@@ -273,8 +275,8 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// Raises the version as far as it goes, and checks that the earlier program refuses a directory that has not gone back, and
-    /// says why.
+    /// Raises the version as far as it goes, and checks that the earlier program refuses a directory that has
+    /// not gone back, and says why.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
         let (to, require) = (&self.settings.to, self.tls("require"));
         self.run_and_print(&["raise-version"])?;
@@ -297,8 +299,9 @@ impl Upgrade<'_> {
 
     /// Checks the histories, and the present data of every node.
     fn verdict(self) -> Result<bool, String> {
-        // A node that stops in order answers what it has accepted. But a client cannot know what became of a write that it sent
-        // just when the node closed the connection. That is rare: all stops of a run together may cost one for each client.
+        // A node that stops in order answers what it has accepted. But a client cannot know what became of a
+        // write that it sent just when the node closed the connection. That is rare: all stops of a run
+        // together may cost one for each client.
         let (unknown, allowed) = (self.unknown, self.settings.clients);
         if unknown > allowed {
             self.cluster

@@ -1,5 +1,5 @@
-//! Compares the output that a page shows with the real output. Within a line, `…` matches any text, such as a time or a
-//! port. On a line of its own, it matches any number of lines.
+//! Compares the output that a page shows with the real output. Within a line, `…` matches any text, such as a
+//! time or a port. On a line of its own, it matches any number of lines.
 
 /// What varies.
 const VARIES: char = '…';

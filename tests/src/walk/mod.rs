@@ -1,11 +1,11 @@
 //! The walk: runs every command of the pages for new users in a fresh clone, so that the pages stay correct.
 //!
 //! - [`pages`]: which pages those are; a page with blocks that is not listed is an error.
-//! - [`page`]: turns a page's blocks into steps: commands, files, programs and expected output. Directives in HTML
-//!   comments repeat for the walk what the text tells the reader, such as "in another terminal".
+//! - [`page`]: turns a page's blocks into steps: commands, files, programs and expected output. Directives in
+//!   HTML comments repeat for the walk what the text tells the reader, such as "in another terminal".
 //! - [`expect`]: compares expected and real output.
-//! - `shell`: the reader's terminal, in which commands run one after another; `terminal`: further ones, in which
-//!   programs go on running.
+//! - `shell`: the reader's terminal, in which commands run one after another; `terminal`: further ones, in
+//!   which programs go on running.
 //! - [`walker`]: carries out the steps, and measures their time.
 //!
 //! `bin/walk` puts them together.

@@ -94,7 +94,8 @@ pub enum Act {
 /// One step of a page.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Commands in the reader's terminal. They must print what the page shows, or nothing if it shows no output.
+    /// Commands in the reader's terminal. They must print what the page shows, or nothing if it shows no
+    /// output.
     Run {
         /// The commands.
         commands: Vec<Command>,
@@ -354,8 +355,8 @@ impl Reading<'_> {
         }
     }
 
-    /// A text block without a directive is the expected output of the block before it. A program and the commands that
-    /// run it may show the same output.
+    /// A text block without a directive is the expected output of the block before it. A program and the
+    /// commands that run it may show the same output.
     fn shown(&mut self, shown: Shown, after_commands: bool) -> Result<(), Failure> {
         let program = self.program.take();
         match self.steps.last_mut() {

@@ -39,7 +39,8 @@ pub const FOR_CONTRIBUTORS: [(&str, &str); 7] = [
     ("benches/peers/README.md", "its command measures, and builds a workspace of its own"),
 ];
 
-/// The one command that the walk cannot run, because it runs the walk: `.ci/run` takes it out of the README and runs it.
+/// The one command that the walk cannot run, because it runs the walk: `.ci/run` takes it out of the README
+/// and runs it.
 pub const TEST_COMMAND: &str = "cargo test --workspace --locked";
 
 /// Reads a page.

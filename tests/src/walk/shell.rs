@@ -1,4 +1,5 @@
-//! `Shell`: the reader's terminal. Each page has one `sh`, so that `cd` and variables last from command to command.
+//! `Shell`: the reader's terminal. Each page has one `sh`, so that `cd` and variables last from command to
+//! command.
 
 use std::ffi::OsString;
 use std::io;

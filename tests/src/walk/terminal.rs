@@ -1,4 +1,5 @@
-//! `Terminal`: one of the reader's further terminals, in which a program goes on running while others are used.
+//! `Terminal`: one of the reader's further terminals, in which a program goes on running while others are
+//! used.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +21,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// A line that appeared.
 struct Line {
     text: String,
-    /// Whether the line is from standard output. Other lines are logs, which may appear between the expected ones.
+    /// Whether the line is from standard output. Other lines are logs, which may appear between the expected
+    /// ones.
     answer: bool,
 }
 
@@ -85,7 +87,8 @@ impl Terminal {
         input.write_all(format!("{line}\n").as_bytes()).await
     }
 
-    /// Waits until the line `shown` appears. `after_any`: other answers may come before it. An error says what came.
+    /// Waits until the line `shown` appears. `after_any`: other answers may come before it. An error says
+    /// what came.
     pub(super) async fn await_line(
         &mut self,
         shown: &str,
@@ -184,8 +187,8 @@ fn signal_group(group: u32, signal: &str) -> bool {
     std::process::Command::new("sh").args(["-c", &kill]).status().is_ok_and(|status| status.success())
 }
 
-/// Kills the process group of `child`, and waits for its end. The wait is short, so that a process which cannot be
-/// killed does not delay the report.
+/// Kills the process group of `child`, and waits for its end. The wait is short, so that a process which
+/// cannot be killed does not delay the report.
 pub(super) fn end_group(child: &mut Child, group: u32) {
     signal_group(group, "KILL");
     for _ in 0..100 {

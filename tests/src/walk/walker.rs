@@ -59,8 +59,8 @@ struct Reader<'a> {
 }
 
 impl Walker {
-    /// A walk on `ground`, an empty directory, with the clone at `clone`. `manifest`: what [`Step::Program`] is compiled
-    /// by, and `lock` the versions.
+    /// A walk on `ground`, an empty directory, with the clone at `clone`. `manifest`: what [`Step::Program`]
+    /// is compiled by, and `lock` the versions.
     pub fn new(ground: &Path, clone: &Path, manifest: Option<String>, lock: Option<PathBuf>) -> Self {
         let (ground, clone) = (ground.to_owned(), clone.to_owned());
         let (variables, compiling, begun) = (Vec::new(), Duration::ZERO, Instant::now());
@@ -194,8 +194,8 @@ impl Walker {
                 "one in which a program runs",
             ));
         }
-        // A new terminal begins in the reader's directory. It is a subshell, so its changes do not affect the first
-        // one.
+        // A new terminal begins in the reader's directory. It is a subshell, so its changes do not affect the
+        // first one.
         let mut before = String::new();
         for command in commands {
             if let Some(build) = build_of(&command.text) {
@@ -376,7 +376,8 @@ fn build_of(command: &str) -> Option<String> {
     Some(format!("cargo build{}", arguments.trim_end()))
 }
 
-/// Checks that nobody listens on the addresses that a page names, so that no other program answers in place of its own.
+/// Checks that nobody listens on the addresses that a page names, so that no other program answers in place
+/// of its own.
 fn free_ports(page: &str, steps: &[Step]) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     let mut check = |line: usize, text: &str| {

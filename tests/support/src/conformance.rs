@@ -2,8 +2,9 @@
 
 /// Declares a test for each check of the suite, on real files.
 ///
-/// `$types` has `Bytes` as its data. `$open_log` opens the log in a directory, which may be empty, and returns what
-/// `LogStoreHarness::open` returns. The calling package needs `openraft-adapters`, `async-trait`, `bytes`, `tempfile` and `tokio`.
+/// `$types` has `Bytes` as its data. `$open_log` opens the log in a directory, which may be empty, and
+/// returns what `LogStoreHarness::open` returns. The calling package needs `openraft-adapters`,
+/// `async-trait`, `bytes`, `tempfile` and `tokio`.
 #[macro_export]
 macro_rules! log_store_conformance {
     ($types:ty, $open_log:path) => {

@@ -1,4 +1,5 @@
-//! One HTTP/1.1 request on a connection of its own, as curl makes it. It shares no code with the library's client.
+//! One HTTP/1.1 request on a connection of its own, as curl makes it. It shares no code with the library's
+//! client.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -78,7 +79,8 @@ pub fn encode(address: &str, method: &str, path: &str, headers: &[&str], body: &
 pub fn exchange(address: &str, request: &[u8], limit: Duration) -> io::Result<Response> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(limit))?;
-    // A server that refuses a request need not read it to its end. The connection then breaks, and the answer still counts.
+    // A server that refuses a request need not read it to its end. The connection then breaks, and the answer
+    // still counts.
     let sent = stream.write_all(request);
     let mut answer = Vec::new();
     let received = stream.read_to_end(&mut answer);
@@ -88,7 +90,8 @@ pub fn exchange(address: &str, request: &[u8], limit: Duration) -> io::Result<Re
     })
 }
 
-/// The same requests for tests whose nodes run in the test's own runtime, which must not be blocked. They panic if no answer comes.
+/// The same requests for tests whose nodes run in the test's own runtime, which must not be blocked. They
+/// panic if no answer comes.
 pub mod asynchronous {
     use super::{PATIENCE, Response, encode, exchange};
 
@@ -112,7 +115,8 @@ pub mod asynchronous {
     }
 }
 
-/// `None` unless `answer` shows that it is complete: by its length, its last chunk, or a status without a body.
+/// `None` unless `answer` shows that it is complete: by its length, its last chunk, or a status without a
+/// body.
 fn parse(answer: &[u8]) -> Option<Response> {
     let (head, rest) = split_once(answer, b"\r\n\r\n")?;
     let head = std::str::from_utf8(head).ok()?.to_lowercase();

@@ -13,8 +13,8 @@ use crate::wait::PATIENCE;
 /// How many lines of each log a failed test prints.
 const SHOWN_LINES: usize = 40;
 
-/// Node processes by their ids. Dropping this ends them and removes the directory. If the test has failed, it first prints the end
-/// of each log.
+/// Node processes by their ids. Dropping this ends them and removes the directory. If the test has failed, it
+/// first prints the end of each log.
 #[derive(Debug)]
 pub struct NodeProcesses {
     dir: TempDir,

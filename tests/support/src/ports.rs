@@ -1,7 +1,8 @@
 //! Addresses on loopback that no other test takes, also while their node is down.
 //!
-//! The system gives the ports of outgoing connections from the same range as free ports. So each cluster gets a loopback address
-//! of its own, from which nothing connects. A program that cannot be given an address gets [low ports](free_low_ports).
+//! The system gives the ports of outgoing connections from the same range as free ports. So each cluster gets
+//! a loopback address of its own, from which nothing connects. A program that cannot be given an address gets
+//! [low ports](free_low_ports).
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -13,7 +14,8 @@ use tokio::net::TcpSocket;
 /// Below the ports that the system gives to outgoing connections.
 const LOW_PORTS: Range<u32> = 12_000..31_000;
 
-/// A loopback address for one cluster, made of the process id and a counter. It is 127.0.0.1 if the system has no other.
+/// A loopback address for one cluster, made of the process id and a counter. It is 127.0.0.1 if the system
+/// has no other.
 fn own_host() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let [_, _, high, low] = std::process::id().to_be_bytes();
@@ -22,8 +24,9 @@ fn own_host() -> Ipv4Addr {
     if hold_port(host, 0).is_ok() { host } else { Ipv4Addr::LOCALHOST }
 }
 
-/// A socket that has this port, or any free one if it is 0, and does not listen. A process that another test starts at this
-/// moment has a copy of the socket until it executes its program. A copy that listens would keep a node from listening there.
+/// A socket that has this port, or any free one if it is 0, and does not listen. A process that another test
+/// starts at this moment has a copy of the socket until it executes its program. A copy that listens would
+/// keep a node from listening there.
 fn hold_port(host: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -37,7 +40,8 @@ fn hold_port(host: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
 /// If there are no free ports.
 pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     let host = own_host();
-    // All ports stay bound until all are chosen, because the system may give out a released port again at once.
+    // All ports stay bound until all are chosen, because the system may give out a released port again at
+    // once.
     let held: Vec<TcpSocket> = (0..count).map(|_| hold_port(host, 0)).collect::<io::Result<_>>()?;
     held.iter().map(TcpSocket::local_addr).collect()
 }
@@ -55,8 +59,8 @@ pub fn listeners(count: u64) -> Vec<(u64, String, TcpListener)> {
     bound.map(|(id, listener)| (id, listener.local_addr().unwrap().to_string(), listener)).collect()
 }
 
-/// The first of `count` ports in a row that are free on `host` and that no outgoing connection gets. Each call
-/// returns others.
+/// The first of `count` ports in a row that are free on `host` and that no outgoing connection gets. Each
+/// call returns others.
 pub fn free_low_ports(host: Ipv4Addr, count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let (step, choices) = (u32::from(count), LOW_PORTS.end - LOW_PORTS.start);

@@ -215,7 +215,8 @@ async fn what_a_slow_disk_holds_up_is_bounded_by_the_budget() {
     };
     let cluster = Cluster::start(1, config).await;
     cluster.nodes[&1].disk.fail("held up");
-    // The failing disk stops the node; before it knows, writes are refused beyond the budget and not queued for ever.
+    // The failing disk stops the node; before it knows, writes are refused beyond the budget and not queued
+    // for ever.
     let writes = (0..100).map(|_| cluster.raft(1).client_write("x".repeat(5_000)).boxed());
     let results = futures::future::join_all(writes).await;
     let overloaded = results.iter().filter(|r| matches!(r, Err(WriteError::Overloaded { .. }))).count();
@@ -373,7 +374,8 @@ async fn reads_that_wait_together_are_served_together() {
     }
 }
 
-/// Asserts that `operation` on the leader takes one round trip between nodes that are 20 ms apart, with 1, 8 and 32 clients.
+/// Asserts that `operation` on the leader takes one round trip between nodes that are 20 ms apart, with 1, 8
+/// and 32 clients.
 async fn takes_one_round_trip(operation: impl AsyncFn(&Raft<Names>)) {
     let cluster = Cluster::start(3, Config::default()).await;
     let leader = cluster.raft(cluster.leader().await);

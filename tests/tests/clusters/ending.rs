@@ -1,5 +1,5 @@
-//! Tests of how a node ends: by shutdown, when its last handle is dropped, or by a panic. Also which resources it holds
-//! until then.
+//! Tests of how a node ends: by shutdown, when its last handle is dropped, or by a panic. Also which
+//! resources it holds until then.
 
 #![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
 

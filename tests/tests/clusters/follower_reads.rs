@@ -13,7 +13,8 @@ fn config() -> Config {
     Config { snapshot_every_entries: None, ..Config::default() }
 }
 
-/// Decides what happens to each read index message, and counts the requests. All other messages arrive at once.
+/// Decides what happens to each read index message, and counts the requests. All other messages arrive at
+/// once.
 fn fate_of_questions(cluster: &Cluster, fate: impl Fn(bool) -> Fate + Send + 'static) -> Arc<AtomicUsize> {
     let questions = Arc::new(AtomicUsize::new(0));
     let counted = questions.clone();
@@ -147,7 +148,8 @@ async fn a_read_that_waits_for_a_replaced_leader_is_asked_again_as_soon_as_the_n
     let cluster = Cluster::start(3, config()).await;
     let old = cluster.leader().await;
     let [reader, new] = cluster.others(old)[..] else { panic!("there are three nodes") };
-    // The reader is not asked for its vote. So it learns of the new leader while it still follows the old one.
+    // The reader is not asked for its vote. So it learns of the new leader while it still follows the old
+    // one.
     cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
         MessageKind::ReadIndex if message.to == old => Fate::Drop,
         MessageKind::Vote if message.to == reader => Fate::Drop,

@@ -100,8 +100,8 @@ async fn a_node_that_joins_as_a_learner_stays_one() {
     assert!(!cluster.raft(4).metrics().borrow().membership.membership.is_voter(&4));
 }
 
-/// A member that still names the joining node as the leader in its first answers, and the joining node at its own
-/// address.
+/// A member that still names the joining node as the leader in its first answers, and the joining node at its
+/// own address.
 struct Outdated {
     answers: Mutex<u32>,
 }

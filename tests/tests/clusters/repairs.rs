@@ -228,8 +228,8 @@ async fn entries_behind_a_snapshot_are_applied_if_the_damage_was_repaired_while_
     assert_eq!(cluster.names(*damaged), names(0..20));
 }
 
-/// The leader has purged the entry and sends its snapshot; the other follower sends the entry. Both arrive while the state machine
-/// is busy with the entries before it.
+/// The leader has purged the entry and sends its snapshot; the other follower sends the entry. Both arrive
+/// while the state machine is busy with the entries before it.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_for_an_entry_that_was_repaired_meanwhile_does_not_take_the_state_back() {
     let mut cluster = Cluster::start(3, Config { snapshot_keep_entries: 0, ..Config::default() }).await;

@@ -193,7 +193,8 @@ async fn a_group_whose_leader_has_failed_campaigns_in_its_turn_if_many_others_on
     let mut cluster = start().await;
     let leader = cluster.leader().await;
     all_asleep(&cluster).await;
-    // On the other nodes, as many groups campaign as may do so at a time. None of them wins, because their disks stand still.
+    // On the other nodes, as many groups campaign as may do so at a time. None of them wins, because their
+    // disks stand still.
     let mut campaigning = Vec::new();
     for other in cluster.others(leader) {
         for _ in 0..64 {
@@ -224,7 +225,8 @@ async fn a_leader_sleeps_while_a_follower_is_away_and_finds_it_again_on_a_slow_l
     all_asleep(&cluster).await;
     assert!(cluster.raft(leader).metrics().borrow().unreachable().eq([away]));
 
-    // The other follower agrees to rest long before this one answers. Its own campaigns do not wake the leader.
+    // The other follower agrees to rest long before this one answers. Its own campaigns do not wake the
+    // leader.
     cluster.router.heal();
     cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
         MessageKind::Vote => Fate::Drop,

@@ -1,4 +1,5 @@
-//! Tests of a busy leader: the follower that its quorum does not need gets fewer appends, and nobody waits long because of this.
+//! Tests of a busy leader: the follower that its quorum does not need gets fewer appends, and nobody waits
+//! long because of this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +52,8 @@ impl Busy {
         (written.log_id.index, self.env.now().since(began))
     }
 
-    /// Writes `count` times, and then until a write that is sent to `far` is followed by one that is not. Returns the index of the last.
+    /// Writes `count` times, and then until a write that is sent to `far` is followed by one that is not.
+    /// Returns the index of the last.
     async fn write_until_one_is_left_out(&self, count: usize) -> u64 {
         let sent = || self.appends.lock().get(&self.far).copied();
         let mut last_was_sent = false;

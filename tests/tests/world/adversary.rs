@@ -1,5 +1,5 @@
-//! A seeded adversary: crashes, losses, repeated and reordered messages, slow disks and state machines, changes of the
-//! membership and lost directories. Then the faults end, and the nodes must agree.
+//! A seeded adversary: crashes, losses, repeated and reordered messages, slow disks and state machines,
+//! changes of the membership and lost directories. Then the faults end, and the nodes must agree.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -88,8 +88,8 @@ impl Run {
         self.ids[self.rng.random_range(0..self.ids.len())]
     }
 
-    /// One message arrives, mostly one of the older ones, as networks do. One in `loss` is lost, one in `loss` arrives twice;
-    /// 0: none.
+    /// One message arrives, mostly one of the older ones, as networks do. One in `loss` is lost, one in
+    /// `loss` arrives twice; 0: none.
     fn deliver(&mut self, loss: u32) {
         let under_way = self.world.messages().len();
         if under_way == 0 {
@@ -237,7 +237,8 @@ impl Run {
         nodes.filter(|node| members.knows(&node.replica()))
     }
 
-    /// Without faults: within 30 seconds there is one leader, and all have applied all that it took, a last write included.
+    /// Without faults: within 30 seconds there is one leader, and all have applied all that it took, a last
+    /// write included.
     fn converge(&mut self) {
         let mut proposed = false;
         for _ in 0..600 {

@@ -1,5 +1,5 @@
-//! Seeded walks through worlds of engines and `Progress` values without I/O, with every step that there is: no order
-//! of events breaks an invariant.
+//! Seeded walks through worlds of engines and `Progress` values without I/O, with every step that there is:
+//! no order of events breaks an invariant.
 
 mod adversary;
 
@@ -137,8 +137,8 @@ fn worlds_in_which_the_same_happened_in_another_order_are_the_same_world() {
     assert!(one == other, "the answers were sent in another order, and either may arrive first");
 }
 
-/// Node 1 of so many leads in term 1. Each of `returning` has failed so many elections, because its requests for votes were
-/// lost, and comes back now.
+/// Node 1 of so many leads in term 1. Each of `returning` has failed so many elections, because its requests
+/// for votes were lost, and comes back now.
 fn with_returning_nodes(size: u64, returning: &[(u64, usize)], seed: u64) -> World {
     let list = |ids: &mut dyn Iterator<Item = u64>, between: &str| {
         ids.map(|id| id.to_string()).collect::<Vec<_>>().join(between)
@@ -163,8 +163,8 @@ fn with_returning_nodes(size: u64, returning: &[(u64, usize)], seed: u64) -> Wor
     world_after(&commands).expect("node 1 leads")
 }
 
-/// Five seconds pass, in which everything takes some milliseconds and nothing is lost. Returns how many leaders lost their
-/// leadership.
+/// Five seconds pass, in which everything takes some milliseconds and nothing is lost. Returns how many
+/// leaders lost their leadership.
 fn leaders_lost(world: &mut World, seed: u64) -> usize {
     let mut rng = SmallRng::seed_from_u64(seed);
     let ids: Vec<u64> = world.nodes().keys().copied().collect();

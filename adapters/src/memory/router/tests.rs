@@ -446,7 +446,8 @@ async fn a_snapshot_whose_chunk_is_lost_is_aborted() {
     let mut steps = 0;
     router.set_faults(move |message: &Transit<u64>| {
         steps += 1;
-        // The request and the answer of the beginning, then those of the first chunk. The second chunk is lost.
+        // The request and the answer of the beginning, then those of the first chunk. The second chunk is
+        // lost.
         if message.kind == MessageKind::Snapshot && steps == 5 { Fate::Drop } else { Fate::Deliver }
     });
     let result = network.snapshot(snapshot_header(), Box::new(Source(150_000)), WITHIN).await;

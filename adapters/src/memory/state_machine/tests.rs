@@ -61,7 +61,8 @@ async fn content(source: &dyn SnapshotSource, chunk: usize) -> Vec<Bytes> {
     chunks
 }
 
-/// Sends the current snapshot of `from` to `to` in small chunks. If `finish` is false, stops before that call.
+/// Sends the current snapshot of `from` to `to` in small chunks. If `finish` is false, stops before that
+/// call.
 async fn transfer(from: &mut Machine, to: &mut Machine, finish: bool) -> SnapshotMetaOf<T> {
     let current = from.current_snapshot().await.unwrap().unwrap();
     let mut sink = to.snapshot_sink(&current.meta).await.unwrap();

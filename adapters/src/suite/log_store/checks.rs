@@ -33,7 +33,8 @@ pub async fn a_vote_survives<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: 
     fixture.reopen().await;
 }
 
-/// Entries that were appended in several batches can be read from any index to any other, with any limit in bytes.
+/// Entries that were appended in several batches can be read from any index to any other, with any limit in
+/// bytes.
 ///
 /// # Panics
 /// If the store breaks this rule.
@@ -61,8 +62,8 @@ pub async fn an_append_reads_back_in_any_range<C: RaftTypeConfig, H: LogStoreHar
     }
 }
 
-/// Every kind of payload, with and without a session, is read back unchanged, also from a range that consists of parts
-/// of several batches.
+/// Every kind of payload, with and without a session, is read back unchanged, also from a range that consists
+/// of parts of several batches.
 ///
 /// # Panics
 /// If the store breaks this rule.
@@ -163,8 +164,8 @@ pub async fn what_the_log_does_not_hold_is_an_error<C: RaftTypeConfig, H: LogSto
     fixture.check_read(2..4, NO_LIMIT).await;
 }
 
-/// After a restart, the store has the committed log id that was saved before the last write, or a later one. One that
-/// was not followed by a write may be lost.
+/// After a restart, the store has the committed log id that was saved before the last write, or a later one.
+/// One that was not followed by a write may be lost.
 ///
 /// # Panics
 /// If the store breaks this rule.

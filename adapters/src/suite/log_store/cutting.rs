@@ -4,8 +4,8 @@ use super::LogStoreHarness;
 use super::fixture::Fixture;
 use crate::{Entry, EntryPayload, EntryRange, RaftTypeConfig};
 
-/// A log that is truncated inside a batch, between two batches or at its beginning keeps the entries before that place
-/// and accepts the entries of another leader. No truncated entry comes back.
+/// A log that is truncated inside a batch, between two batches or at its beginning keeps the entries before
+/// that place and accepts the entries of another leader. No truncated entry comes back.
 ///
 /// # Panics
 /// If the store breaks this rule.
@@ -37,8 +37,8 @@ pub async fn a_truncated_log_takes_another_leaders_entries<C: RaftTypeConfig, H:
     }
 }
 
-/// A purge removes exactly the entries that it names: a part of a batch, a whole batch, one entry or all. A read of
-/// purged entries reports that they are compacted.
+/// A purge removes exactly the entries that it names: a part of a batch, a whole batch, one entry or all. A
+/// read of purged entries reports that they are compacted.
 ///
 /// # Panics
 /// If the store breaks this rule.
@@ -65,8 +65,8 @@ pub async fn a_purge_drops_exactly_what_it_names<C: RaftTypeConfig, H: LogStoreH
     }
 }
 
-/// A purge up to a log id after the last entry, as after a snapshot was installed, leaves an empty log that begins
-/// after that log id.
+/// A purge up to a log id after the last entry, as after a snapshot was installed, leaves an empty log that
+/// begins after that log id.
 ///
 /// # Panics
 /// If the store breaks this rule.
@@ -93,8 +93,8 @@ pub async fn a_purge_beyond_the_last_entry_empties_the_log<C: RaftTypeConfig, H:
     }
 }
 
-/// The leader starts and memberships in [`LogState`](crate::LogState) are those of the entries in the log, after any
-/// truncation or purge.
+/// The leader starts and memberships in [`LogState`](crate::LogState) are those of the entries in the log,
+/// after any truncation or purge.
 ///
 /// # Panics
 /// If the store breaks this rule.

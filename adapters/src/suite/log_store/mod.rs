@@ -1,10 +1,10 @@
-//! The conformance suite for log stores. It checks everything that [`RaftLogStorage`] requires, except what needs a
-//! power failure.
+//! The conformance suite for log stores. It checks everything that [`RaftLogStorage`] requires, except what
+//! needs a power failure.
 //!
-//! Write a [`LogStoreHarness`] for your store and call [`test_all`] in a test. If the store breaks a rule, it panics
-//! and names the rule. You can also call each check alone, so that it is a test of its own. Every check begins with an
-//! empty store. It makes the same calls to the store and to a simple model, and compares everything that can be read,
-//! before and after the store is opened again.
+//! Write a [`LogStoreHarness`] for your store and call [`test_all`] in a test. If the store breaks a rule, it
+//! panics and names the rule. You can also call each check alone, so that it is a test of its own. Every
+//! check begins with an empty store. It makes the same calls to the store and to a simple model, and compares
+//! everything that can be read, before and after the store is opened again.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -67,26 +67,27 @@ use crate::{RaftLogStorage, RaftTypeConfig, StorageError};
 /// Gives the suite access to a store, and makes values of the application's types.
 #[async_trait]
 pub trait LogStoreHarness<C: RaftTypeConfig>: Send {
-    /// Opens the store with its present content. When the suite calls this again, all writes are completed and it has
-    /// dropped the earlier store and its readers. If the earlier store still does something in the background, wait
-    /// here until it has ended.
+    /// Opens the store with its present content. When the suite calls this again, all writes are completed
+    /// and it has dropped the earlier store and its readers. If the earlier store still does something in the
+    /// background, wait here until it has ended.
     ///
     /// # Errors
     /// If the store cannot be opened. The check then fails.
     async fn open(&mut self) -> Result<Arc<dyn RaftLogStorage<C>>, StorageError>;
 
-    /// Deletes the content of the store. No store is open now. After the next [`open`](LogStoreHarness::open), the
-    /// store must be empty.
+    /// Deletes the content of the store. No store is open now. After the next
+    /// [`open`](LogStoreHarness::open), the store must be empty.
     ///
     /// # Errors
     /// If the store cannot be emptied. The check then fails.
     async fn wipe(&mut self) -> Result<(), StorageError>;
 
-    /// Returns a node id for the number `n`. For small numbers, the ids must all be different and in ascending order.
+    /// Returns a node id for the number `n`. For small numbers, the ids must all be different and in
+    /// ascending order.
     fn node_id(&self, n: u64) -> C::NodeId;
 
-    /// Returns a proposal that is different for each `n`. Its encoded form should have about `bytes` bytes (up to some
-    /// MiB), as far as the type allows this.
+    /// Returns a proposal that is different for each `n`. Its encoded form should have about `bytes` bytes
+    /// (up to some MiB), as far as the type allows this.
     fn data(&self, n: u64, bytes: usize) -> C::D;
 }
 

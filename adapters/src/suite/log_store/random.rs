@@ -1,5 +1,5 @@
-//! Random histories: all kinds of writes in random order. The store is compared with the model on the way and at the
-//! end.
+//! Random histories: all kinds of writes in random order. The store is compared with the model on the way and
+//! at the end.
 
 use std::ops::Range;
 
@@ -55,7 +55,8 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
                 fixture.append(entries);
             }
             40..52 => {
-                // Usually truncate a few of the newest entries, as real nodes do; sometimes up to the whole log.
+                // Usually truncate a few of the newest entries, as real nodes do; sometimes up to the whole
+                // log.
                 let lowest = if rng.random_bool(0.8) { next.saturating_sub(12).max(first) } else { first };
                 fixture.truncate(rng.random_range(lowest..=next));
                 term += 1;
@@ -75,8 +76,8 @@ pub async fn random_history<C: RaftTypeConfig, H: LogStoreHarness<C>>(harness: &
                 let start = rng.random_range(first.saturating_sub(2)..next + 2);
                 let end = start + rng.random_range(1..40);
                 let limit = if rng.random() { NO_LIMIT } else { rng.random_range(0..20_000) };
-                // A read whose end is after the last entry may reach it or not, depending on the limit in bytes. So do
-                // not test that.
+                // A read whose end is after the last entry may reach it or not, depending on the limit in
+                // bytes. So do not test that.
                 let end = if limit == NO_LIMIT { end } else { end.min(next).max(start + 1) };
                 fixture.check_read(start..end, limit).await;
             }

@@ -1,9 +1,9 @@
 //! `kv-floor`: the floor for replicated puts, for `benches/etcd.sh`.
 //!
-//! It does only what every such server must do. The leader takes requests over HTTP/2, sends their bytes to two followers
-//! over TCP, and writes them to its own file. It answers when two of the three have synced them. Requests that arrive
-//! meanwhile form the next batch. There are no elections, routes, checksums, state machine or snapshots, and nothing can
-//! be read back.
+//! It does only what every such server must do. The leader takes requests over HTTP/2, sends their bytes to
+//! two followers over TCP, and writes them to its own file. It answers when two of the three have synced
+//! them. Requests that arrive meanwhile form the next batch. There are no elections, routes, checksums, state
+//! machine or snapshots, and nothing can be read back.
 
 // Benchmarks use the real clock and plain tasks.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

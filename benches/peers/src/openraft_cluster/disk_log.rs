@@ -19,8 +19,8 @@ use raft_log::{Callback, RaftLog};
 
 use super::{Proposal, Types, indexes};
 
-/// By default, the log waits a millisecond for more writes before each sync. From this number of clients on, that makes
-/// it faster.
+/// By default, the log waits a millisecond for more writes before each sync. From this number of clients on,
+/// that makes it faster.
 const MANY_CLIENTS: usize = 256;
 
 /// What the log stores of an entry beside its log id.

@@ -1,7 +1,8 @@
-//! The peer: three nodes of the published `openraft` in one process, everything in memory, or with logs on disk.
+//! The peer: three nodes of the published `openraft` in one process, everything in memory, or with logs on
+//! disk.
 //!
-//! It is configured for speed as its documentation advises: entries that are cheap to clone, logs read under one lock,
-//! a network without copies, and large batches.
+//! It is configured for speed as its documentation advises: entries that are cheap to clone, logs read under
+//! one lock, a network without copies, and large batches.
 
 mod disk_log;
 mod log;

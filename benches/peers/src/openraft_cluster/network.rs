@@ -1,7 +1,7 @@
 //! The peer's network: a message to a node is a call of that node.
 //!
-//! Entries are sent one request at a time, which is the trait's default. A stream for `Raft::stream_append` gave half
-//! as many writes, because requests left sooner and had fewer entries.
+//! Entries are sent one request at a time, which is the trait's default. A stream for `Raft::stream_append`
+//! gave half as many writes, because requests left sooner and had fewer entries.
 
 use std::collections::BTreeMap;
 use std::error::Error;

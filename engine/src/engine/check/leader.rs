@@ -77,9 +77,9 @@ impl<NID: NodeId> Checker<NID> {
         holds!(call, follower.leaving.is_none() || !votes, "node {id} was removed, but is a voter");
     }
 
-    /// There must be one change at a time, and each must begin from a committed membership (thesis 4.1, 4.3; Ongaro,
-    /// "bug in single-server membership changes", 2015). The quorums of each new membership must overlap with those of
-    /// the one before.
+    /// There must be one change at a time, and each must begin from a committed membership (thesis 4.1, 4.3;
+    /// Ongaro, "bug in single-server membership changes", 2015). The quorums of each new membership must
+    /// overlap with those of the one before.
     fn check_changes<N: Node>(&self, engine: &Engine<NID, N>, leader: &Leader<NID, N>) {
         let (call, state) = (self.call, &engine.state);
         let waits = leader.asked.is_none() || leader.change.is_none();
@@ -97,8 +97,8 @@ impl<NID: NodeId> Checker<NID> {
     }
 }
 
-/// Whether a leader may append the membership `now` after `before`: it has the same voters, or begins a joint change,
-/// or ends one.
+/// Whether a leader may append the membership `now` after `before`: it has the same voters, or begins a joint
+/// change, or ends one.
 fn is_step<NID: Ord + Copy + Default, N: Clone>(
     before: &Membership<NID, N>,
     now: &Membership<NID, N>,

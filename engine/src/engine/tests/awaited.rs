@@ -1,4 +1,5 @@
-//! Tests of what a leader waits for. With debug assertions, every flush in all tests also checks `awaits_flush`.
+//! Tests of what a leader waits for. With debug assertions, every flush in all tests also checks
+//! `awaits_flush`.
 
 #![expect(deprecated, reason = "drivers may still call `awaits_reports`")]
 

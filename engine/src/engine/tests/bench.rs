@@ -1,4 +1,5 @@
-//! `Bench`: one engine under test. The test takes the place of its disk, its state machine, its peers and its clock.
+//! `Bench`: one engine under test. The test takes the place of its disk, its state machine, its peers and its
+//! clock.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub(super) fn replica(id: u64) -> Replica<u64> {
     Replica { node_id: id, store_id: StoreId(u128::from(id) * 100) }
 }
 
-/// The log id of `index` in `term`. The leader of a term is node `term % 10`: node 2 leads terms 2, 12 and 22.
+/// The log id of `index` in `term`. The leader of a term is node `term % 10`: node 2 leads terms 2, 12
+/// and 22.
 pub(super) fn at(term: u64, index: u64) -> LogId<u64> {
     LogId::new(term, term % 10, index)
 }
@@ -116,8 +118,8 @@ impl Bench {
         bench
     }
 
-    /// Node `id` of a cluster of `ids`. Its log has the initial membership, and after it one entry for each of these
-    /// terms.
+    /// Node `id` of a cluster of `ids`. Its log has the initial membership, and after it one entry for each
+    /// of these terms.
     pub(super) fn node(id: u64, ids: &[u64], terms: &[u64]) -> Self {
         Self::with(config(id), found(ids, terms))
     }

@@ -21,7 +21,8 @@ fn follower(ids: &[u64], priority: u8, silence: Duration) -> Bench {
     node
 }
 
-/// Whether `node` begins a pre-vote at once, when node 3 asks for its vote with a log that ends at this index.
+/// Whether `node` begins a pre-vote at once, when node 3 asks for its vote with a log that ends at this
+/// index.
 fn campaigns_when_asked(mut node: Bench, index: u64) -> bool {
     let (vote, last_log_id) = (Vote::new(13, 3), Some(at(12, index)));
     node.vote_request_of(VoteRequest {
@@ -114,7 +115,8 @@ fn a_message_of_a_leader_cancels_the_handover() {
     assert_eq!(node.engine.timing.preferred, None);
 }
 
-/// The term of node 1's next campaign, after node 3 has refused it with this vote and a log that ends at this index.
+/// The term of node 1's next campaign, after node 3 has refused it with this vote and a log that ends at this
+/// index.
 fn next_term_after(vote: Vote<u64>, index: u64) -> u64 {
     let mut node = Bench::with(config(1), found(&[1, 2, 3], &[12, 12]));
     node.deadline();

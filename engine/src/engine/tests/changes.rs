@@ -1,5 +1,5 @@
-//! Tests of membership changes (thesis 4): how they begin, become joint, finish and are rolled back; and what removed
-//! leaders and other removed nodes do.
+//! Tests of membership changes (thesis 4): how they begin, become joint, finish and are rolled back; and what
+//! removed leaders and other removed nodes do.
 
 use std::time::Duration;
 
@@ -100,7 +100,8 @@ pub(super) fn spread(node: &mut Bench, ids: &[u64]) -> Vec<Cmd> {
     commands
 }
 
-/// A leader whose cluster has admitted node 4 as a learner. The admission is committed, and node 4 has caught up.
+/// A leader whose cluster has admitted node 4 as a learner. The admission is committed, and node 4 has caught
+/// up.
 fn with_learner_4() -> Bench {
     let mut node = leader();
     change(&mut node, learner(4, false));
@@ -349,7 +350,8 @@ fn a_learner_that_keeps_up_with_a_busy_log_has_caught_up_and_one_that_falls_behi
 fn a_learner_whose_last_round_took_longer_than_an_election_timeout_has_not_caught_up() {
     for (millis, caught_up) in [(100, true), (2_000, false)] {
         let mut node = with_learner_4();
-        // One round: the learner reaches the end that the log had at its beginning. Another write waits already.
+        // One round: the learner reaches the end that the log had at its beginning. Another write waits
+        // already.
         node.engine.propose(1, 1).expect("leads");
         node.run();
         spread(&mut node, &[2]);
@@ -402,7 +404,8 @@ fn a_leader_awaits_reports_after_a_change_and_while_a_learner_is_to_be_promoted(
     }
 }
 
-/// A leader that wants to promote node 4, which has caught up, and has just asked the voters for a sign of life.
+/// A leader that wants to promote node 4, which has caught up, and has just asked the voters for a sign of
+/// life.
 fn about_to_promote_4() -> Bench {
     let mut node = leader();
     change(&mut node, learner(4, true));
@@ -443,7 +446,8 @@ fn a_candidate_needs_the_old_voters_too_while_a_change_is_under_way() {
     assert_eq!(node.engine.role(), ServerState::Leader);
 }
 
-/// The store of a member whose log ends with a joint membership: a change from the voters 1, 2 and 3 to 3 and 4.
+/// The store of a member whose log ends with a joint membership: a change from the voters 1, 2 and 3 to 3
+/// and 4.
 pub(super) fn joint_log() -> crate::RestartState<u64, ()> {
     let mut state = found(&[1, 2, 3], &[]);
     let joint = joint_of(&voters(&[1, 2, 3]), &[3, 4]);

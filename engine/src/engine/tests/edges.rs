@@ -1,5 +1,5 @@
-//! Tests of the exact limits of rules, and of what a call must not do besides its task. For each of these tests, there
-//! is a small change of the code that no other test notices.
+//! Tests of the exact limits of rules, and of what a call must not do besides its task. For each of these
+//! tests, there is a small change of the code that no other test notices.
 
 use std::time::Duration;
 
@@ -228,8 +228,8 @@ fn a_change_that_concerns_no_task_starts_and_stops_none() {
     assert_eq!(rebuilt(&commands), []);
 }
 
-/// A leader, node 1, that has removed node 3 from the cluster with the entry at index 3, which is committed if
-/// `committed` is set. Also returns the session of node 3.
+/// A leader, node 1, that has removed node 3 from the cluster with the entry at index 3, which is committed
+/// if `committed` is set. Also returns the session of node 3.
 fn removed(committed: bool) -> (Bench, u64) {
     let mut node = leader();
     let token = node.token();

@@ -119,8 +119,8 @@ fn a_lease_read_waits_for_the_leaders_first_entry_and_for_the_state_machine() {
 
 #[test]
 fn after_a_pause_a_read_trusts_no_answer_from_before_it() {
-    // A defect known from other implementations: acknowledgements from before a pause confirm a later read, which is
-    // then stale.
+    // A defect known from other implementations: acknowledgements from before a pause confirm a later read,
+    // which is then stale.
     let mut node = leader();
     let position = beat(&mut node);
     promise(&mut node, 2, position);
@@ -138,8 +138,8 @@ fn after_a_pause_a_read_trusts_no_answer_from_before_it() {
 
 #[test]
 fn no_lease_outlives_the_restart_of_a_voter_that_promised() {
-    // A defect known from other implementations: a restarted voter forgets its promise, and helps to elect another
-    // leader while the first one still counts on the promise.
+    // A defect known from other implementations: a restarted voter forgets its promise, and helps to elect
+    // another leader while the first one still counts on the promise.
     let mut leader = leader();
     let mut voter = Bench::with(leasing(2), found(&[1, 2, 3], &[]));
     let position = beat(&mut leader);

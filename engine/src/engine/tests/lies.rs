@@ -1,5 +1,5 @@
-//! Tests with faulty or lying peers. Whatever they send, a node must not panic, must keep what is committed, and must
-//! answer its callers.
+//! Tests with faulty or lying peers. Whatever they send, a node must not panic, must keep what is committed,
+//! and must answer its callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -293,8 +293,8 @@ enum Arrival {
     Read,
 }
 
-/// A vote and its sender. In most cases the vote names the sender: otherwise the node refuses the message at once, and
-/// the rest of it is not tested.
+/// A vote and its sender. In most cases the vote names the sender: otherwise the node refuses the message at
+/// once, and the rest of it is not tested.
 fn signed() -> impl Strategy<Value = (Vote<u64>, Replica<u64>)> {
     (vote(), sender(), any::<bool>())
         .prop_map(|(vote, from, honest)| (vote, if honest { replica(vote.node_id) } else { from }))
@@ -343,7 +343,8 @@ fn arrival() -> impl Strategy<Value = Arrival> {
     ]
 }
 
-/// Gives arbitrary messages to a node whose disk works. In the end, every call with a token must have an answer.
+/// Gives arbitrary messages to a node whose disk works. In the end, every call with a token must have an
+/// answer.
 fn drive(node: &mut Bench, arrivals: Vec<Arrival>) {
     let mut tokens = BTreeMap::new();
     for arrival in arrivals {

@@ -1,4 +1,5 @@
-//! Tests of a follower's promise: when it is given, how long it is kept, also after a restart, and what releases it.
+//! Tests of a follower's promise: when it is given, how long it is kept, also after a restart, and what
+//! releases it.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Node 1 of three, which follows node 2 in term 12. It has just received a heartbeat, and its vote is durable.
+/// Node 1 of three, which follows node 2 in term 12. It has just received a heartbeat, and its vote is
+/// durable.
 fn follower() -> Bench {
     let mut node = Bench::node(1, &[1, 2, 3], &[]);
     node.heartbeat(12, None);
@@ -179,7 +181,8 @@ fn a_leader_that_asks_for_little_is_promised_little() {
 
 #[test]
 fn a_restarted_voter_keeps_quiet_for_as_long_as_it_may_have_promised() {
-    // A defect known from other implementations: a restarted voter forgets its promise while the leader's lease lasts.
+    // A defect known from other implementations: a restarted voter forgets its promise while the leader's
+    // lease lasts.
     let kept = RestartState { vote: title(12), promise_cap: ASKED, ..found(&[1, 2, 3], &[]) };
     let mut node = Bench::with(config(1), kept);
     node.advance(ms(499));

@@ -9,8 +9,8 @@ fn builds(node: &Bench) -> usize {
     node.orders.iter().filter(|c| matches!(c, Command::BuildSnapshot)).count()
 }
 
-/// Node 1, which leads nodes 2 and 3. Its log has `count` proposals of 100 bytes; node 2 has them too, and they are
-/// applied.
+/// Node 1, which leads nodes 2 and 3. Its log has `count` proposals of 100 bytes; node 2 has them too, and
+/// they are applied.
 fn leader(limits: EngineConfig<u64>, count: u64) -> Bench {
     let mut node = Bench::with(limits, found(&[1, 2, 3], &[]));
     node.lead(&[2]);

@@ -1,5 +1,5 @@
-//! Tests of nodes that return or join during membership changes: what they know about themselves, and how others treat
-//! them.
+//! Tests of nodes that return or join during membership changes: what they know about themselves, and how
+//! others treat them.
 
 use maplit::btreeset;
 
@@ -12,8 +12,8 @@ use crate::{
     StoredMembership, VoteReply, VoteRequest,
 };
 
-/// The store of a node of a cluster that has removed node 3. The joint membership is at index 1, the uniform one at
-/// index 2, and both are applied.
+/// The store of a node of a cluster that has removed node 3. The joint membership is at index 1, the uniform
+/// one at index 2, and both are applied.
 fn removal_applied() -> RestartState<u64, ()> {
     let mut state = found(&[1, 2, 3], &[11, 11]);
     let joint = joint_of(&voters(&[1, 2, 3]), &[1, 2]);
@@ -82,7 +82,8 @@ fn a_candidate_that_only_an_uncommitted_membership_excludes_still_states_its_adm
             _ => None,
         })
         .collect();
-    // A voter whose log still names an earlier store of this node accepts only a store that was admitted later.
+    // A voter whose log still names an earlier store of this node accepts only a store that was admitted
+    // later.
     assert_eq!(admitted, [Some(origin()), Some(origin())]);
 }
 
@@ -152,7 +153,8 @@ fn that_a_change_is_made_already_is_said_only_by_who_is_known_to_lead_still() {
 
 #[test]
 fn a_node_that_restarts_does_not_tell_a_voter_that_was_added_since_its_snapshot_that_it_is_removed() {
-    // The entry 1 has added node 3. The store reports only the last two memberships, and neither is known to be committed.
+    // The entry 1 has added node 3. The store reports only the last two memberships, and neither is known to
+    // be committed.
     let mut state = found(&[1, 2], &[11, 11, 11]);
     let membership = state.memberships[0].clone();
     state.snapshot =

@@ -1,4 +1,5 @@
-//! Tests of snapshots: the installation of a leader's snapshot, what is refused meanwhile, and a start from a snapshot.
+//! Tests of snapshots: the installation of a leader's snapshot, what is refused meanwhile, and a start from a
+//! snapshot.
 
 use super::bench::{Bench, at, config, entries, found, membership_entry, origin, voters};
 use crate::{AppendResult, Command, LogId, RestartState, ServerState, SnapshotMeta, StoredMembership};

@@ -14,7 +14,8 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Node 1, which leads. It has just sent a write to all followers, and committed it with the answers of `first`.
+/// Node 1, which leads. It has just sent a write to all followers, and committed it with the answers of
+/// `first`.
 fn leader(ids: &[u64], first: &[u64]) -> Bench {
     let mut node = Bench::node(1, ids, &[]);
     node.lead(&ids[1..=ids.len() / 2]);
@@ -43,7 +44,8 @@ fn commit(node: &mut Bench, followers: &[u64]) {
     assert_eq!(node.engine.committed(), node.engine.last_log_id());
 }
 
-/// Handles the next deadline, which must order the whole log for all followers. Returns how long it took to come.
+/// Handles the next deadline, which must order the whole log for all followers. Returns how long it took to
+/// come.
 fn until_all_get_it(node: &mut Bench) -> Duration {
     let (before, last) = (node.now, node.engine.last_log_id().unwrap());
     assert_eq!(node.deadline(), [Cmd::ReplicateInputEntries { last }]);

@@ -34,7 +34,8 @@ fn the_version_is_raised_by_a_committed_entry_and_later_changes_keep_it() {
 
     change(&mut node, learner(4, true));
     for _ in 0..3 {
-        // Commits the admission, the joint membership that promotes the node, and the one that ends the change.
+        // Commits the admission, the joint membership that promotes the node, and the one that ends the
+        // change.
         spread(&mut node, &[2, 3, 4]);
     }
     assert_eq!(node.engine.membership().membership.to_string(), "{1,2,3,4}");

@@ -1,5 +1,5 @@
-//! Converts the node's errors into errors of the HTTP interface, and refuses requests that the client wants to send to
-//! the leader.
+//! Converts the node's errors into errors of the HTTP interface, and refuses requests that the client wants
+//! to send to the leader.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
@@ -50,8 +50,8 @@ pub(super) async fn refuse_orders_unless_leader(
     }
 }
 
-/// Waits until this node's state is as fresh as the client wants. If leases are off, a read by lease costs a round of
-/// messages.
+/// Waits until this node's state is as fresh as the client wants. If leases are off, a read by lease costs a
+/// round of messages.
 pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistency) -> Result<(), ApiError> {
     let wanted = match wanted {
         Consistency::Linearizable | Consistency::Follower => Freshness::Linearizable,
@@ -79,14 +79,16 @@ pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistenc
     })
 }
 
-/// Settings that the library's errors mention, each with the option of `serve` for it. The last two have no option.
+/// Settings that the library's errors mention, each with the option of `serve` for it. The last two have no
+/// option.
 const OPTIONS: [(&str, &str); 3] = [
     ("memory_budget_bytes", "--memory-budget-mb"),
     (" (or raise max_uncommitted_bytes)", ""),
     (" (or raise max_unapplied_bytes)", ""),
 ];
 
-/// Makes the advice of the library fit this program. It works on the text, because a leader sends a follower only that.
+/// Makes the advice of the library fit this program. It works on the text, because a leader sends a follower
+/// only that.
 fn with_options(advice: String) -> String {
     OPTIONS.iter().fold(advice, |advice, (setting, option)| advice.replace(setting, option))
 }
@@ -105,7 +107,8 @@ pub(super) fn body_error(error: BodyError) -> ApiError {
     }
 }
 
-/// The error for a failed write. It says whether the write certainly had no effect, or its outcome is unknown.
+/// The error for a failed write. It says whether the write certainly had no effect, or its outcome is
+/// unknown.
 pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
     let (code, reason) = (error.code(), error.into_reason());
     let (code, message) = match code {

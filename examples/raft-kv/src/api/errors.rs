@@ -39,8 +39,8 @@ pub(super) fn describe_version(version: u64) -> String {
     }
 }
 
-/// The HTTP status for each code. It is enough to decide what to do: 504 is a timeout, 503 is temporary, and with 4xx
-/// the caller must change the request.
+/// The HTTP status for each code. It is enough to decide what to do: 504 is a timeout, 503 is temporary, and
+/// with 4xx the caller must change the request.
 pub(super) fn http_status(code: ErrorCode) -> StatusCode {
     match code {
         ErrorCode::NotFound | ErrorCode::UnknownRoute => StatusCode::NOT_FOUND,

@@ -22,7 +22,8 @@ use super::errors::ApiError;
 /// About how much text is made at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Exports the state of *this* node. It first applies everything that the leader had committed when the request came.
+/// Exports the state of *this* node. It first applies everything that the leader had committed when the
+/// request came.
 pub(super) async fn export(State(node): State<Node<KvState>>, uri: Uri) -> Result<Response, ApiError> {
     wait_until_readable(&node, ReadQuery::of(&uri)?).await?;
     let view = node.peek(KvState::clone);

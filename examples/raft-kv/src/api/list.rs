@@ -21,8 +21,8 @@ const ENTRY_BYTES: usize = 64;
 pub(super) async fn list(State(node): State<Node<KvState>>, uri: Uri) -> Result<Json<Page>, ApiError> {
     let query = query_of(&uri)?;
     wait_until_readable(&node, query.consistency).await?;
-    // No command is applied during `peek`. So only references to the values are taken here, and they are encoded
-    // afterwards.
+    // No command is applied during `peek`. So only references to the values are taken here, and they are
+    // encoded afterwards.
     let (found, more) = node.peek(|state| page(state, &query));
     let next_after = found.last().filter(|_| more).map(|(key, _)| key.to_string());
     let keys = found

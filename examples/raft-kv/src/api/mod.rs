@@ -5,7 +5,8 @@
 //! - `errors`: every error as JSON with its status; `answers`: converts the node's errors into these.
 //! - `kv`: put, get, delete; `preconditions`: `If-Match` and `If-None-Match`.
 //! - `list`: keys by their prefix; `export`: everything.
-//! - Status, members, transfer of leadership and snapshots are the node's admin routes, here under `/v1` as well.
+//! - Status, members, transfer of leadership and snapshots are the node's admin routes, here under `/v1` as
+//!   well.
 
 mod answers;
 mod errors;

@@ -1,5 +1,5 @@
-//! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, 13.1.1 and 13.1.2). The tag of a key is its version
-//! in quotes.
+//! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, 13.1.1 and 13.1.2). The tag of a key is
+//! its version in quotes.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};

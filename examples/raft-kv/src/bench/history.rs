@@ -1,7 +1,8 @@
 //! The history of a run: one JSON object a line, one line an operation, for a checker to judge.
 //!
-//! Every value is unique: `c3-17` is the seventeenth of client 3. Dots pad it to the wanted length. The history leaves
-//! out the dots only if all of them are there, so that a truncated or damaged value is noticed.
+//! Every value is unique: `c3-17` is the seventeenth of client 3. Dots pad it to the wanted length. The
+//! history leaves out the dots only if all of them are there, so that a truncated or damaged value is
+//! noticed.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -22,8 +23,8 @@ pub(super) const MIN_VALUE_BYTES: usize = 24;
 
 const FILLING: u8 = b'.';
 
-/// The bytes that are stored for the value `name`. A name longer than `size` is truncated, which never happens with at
-/// least [`MIN_VALUE_BYTES`].
+/// The bytes that are stored for the value `name`. A name longer than `size` is truncated, which never
+/// happens with at least [`MIN_VALUE_BYTES`].
 pub(super) fn value_bytes(name: &str, size: usize) -> Bytes {
     let mut value = Vec::with_capacity(size.max(name.len()));
     value.extend_from_slice(name.as_bytes());
@@ -38,8 +39,8 @@ pub(super) fn value_name(value: &[u8], size: usize) -> String {
     String::from_utf8_lossy(if whole { &value[..end] } else { value }).into_owned()
 }
 
-/// A monotonic clock in nanoseconds since 1970. It reads the system time once, so that its times can be compared with
-/// other records of the same machine.
+/// A monotonic clock in nanoseconds since 1970. It reads the system time once, so that its times can be
+/// compared with other records of the same machine.
 pub(super) struct Clock {
     started: Instant,
     started_ns: u64,
@@ -101,8 +102,8 @@ impl History {
         Ok(Self { path: path.to_owned(), file })
     }
 
-    /// Writes the operation that has just ended at `return_ns`. `read`: what a get found, or what a cas found in the
-    /// place of what it expected, if that is known.
+    /// Writes the operation that has just ended at `return_ns`. `read`: what a get found, or what a cas found
+    /// in the place of what it expected, if that is known.
     pub(super) fn add(&self, begun: &Invocation, outcome: &Outcome, return_ns: u64, read: Option<&str>) {
         let (name, answered) = match outcome {
             Outcome::Written { .. } | Outcome::Found { .. } | Outcome::Absent => ("ok", true),

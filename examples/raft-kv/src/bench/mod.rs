@@ -7,8 +7,8 @@
 //! - `outcome`: what an answer means; `history`: every operation as a line; `stats`: counts and times.
 //! - `progress`: the line on the terminal.
 //!
-//! All clients are tasks on one thread. They often share the machine with the servers, and moving tasks between threads
-//! would cost more than the operations themselves.
+//! All clients are tasks on one thread. They often share the machine with the servers, and moving tasks
+//! between threads would cost more than the operations themselves.
 
 mod history;
 mod mix;
@@ -127,8 +127,9 @@ async fn run(
     result
 }
 
-/// One client for each endpoint, for reads that any node serves. If a history is recorded, reads by lease use these
-/// clients too. Otherwise nobody would read from a deposed leader, and a wrong lease would go unnoticed.
+/// One client for each endpoint, for reads that any node serves. If a history is recorded, reads by lease use
+/// these clients too. Otherwise nobody would read from a deposed leader, and a wrong lease would go
+/// unnoticed.
 fn readers(options: &BenchOptions, endpoints: &[String], access: &Access) -> Vec<Client> {
     let at_the_leader = match options.consistency {
         Consistency::Linearizable => true,

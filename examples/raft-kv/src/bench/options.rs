@@ -33,8 +33,8 @@ pub(crate) struct BenchOptions {
     /// How many keys there are. Each operation uses a random one.
     #[arg(long, default_value_t = 10_000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=10_000_000))]
     pub(crate) keys: usize,
-    /// Of a hundred operations, how many are put, get, cas and delete. A cas uses the version of the key that the client has
-    /// seen last.
+    /// Of a hundred operations, how many are put, get, cas and delete. A cas uses the version of the key that
+    /// the client has seen last.
     #[arg(long, default_value = "put=50,get=45,cas=5")]
     pub(crate) mix: Mix,
     /// How fresh the values that are read must be.
@@ -46,8 +46,8 @@ pub(crate) struct BenchOptions {
     /// The seed of the random operations and keys. By default, it is random too.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Write every operation to this file for a checker, as one JSON object on each line. The run then uses new keys, and sends
-    /// reads by lease to all nodes, not only to the leader.
+    /// Write every operation to this file for a checker, as one JSON object on each line. The run then uses
+    /// new keys, and sends reads by lease to all nodes, not only to the leader.
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! Derives the outcome of an operation from its answer, or from the lack of one. A mistake here makes the history
-//! wrong, so this has no I/O and is easy to test.
+//! Derives the outcome of an operation from its answer, or from the lack of one. A mistake here makes the
+//! history wrong, so this has no I/O and is easy to test.
 
 use crate::client::{Answered, CallError};
 use crate::wire::{ErrorBody, ErrorCode, VERSION_HEADER, WriteAnswer};

@@ -68,7 +68,8 @@ impl Keys {
         self.seen.lock().get(index).cloned().flatten()
     }
 
-    /// The key had this value and version at some time. Answers may come in another order than the writes did.
+    /// The key had this value and version at some time. Answers may come in another order than the writes
+    /// did.
     fn note(&self, index: usize, version: u64, name: &str) {
         if let Some(slot) = self.seen.lock().get_mut(index)
             && slot.as_ref().is_none_or(|seen| seen.version < version)

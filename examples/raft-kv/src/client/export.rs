@@ -9,8 +9,8 @@ use crate::wire::{self, Consistency};
 
 use openraft_ctl::download::download;
 
-/// Writes the state of the first endpoint that answers. If the transfer breaks, this fails: another node cannot
-/// continue it, because its state may be from another time.
+/// Writes the state of the first endpoint that answers. If the transfer breaks, this fails: another node
+/// cannot continue it, because its state may be from another time.
 pub(crate) async fn export(options: ExportOptions) -> Result<(), Failure> {
     let consistency = if options.stale { Consistency::Stale } else { Consistency::Follower };
     let call = Call::new(Method::GET, consistency.on(wire::EXPORT_PATH));

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::input::{LineError, Pairs, insert};
 
-/// Writes one pair: key, tab, value, newline. In both, backslash, tab, newline and carriage return are written as
-/// `\\`, `\t`, `\n`, `\r`, and a byte that is not UTF-8 as `\xHH`; a space in a key needs no escape, because the tab
-/// comes first. A byte-order mark that begins a key is written as bytes too: at the beginning of a file, it would say how
-/// the file is encoded.
+/// Writes one pair: key, tab, value, newline. In both, backslash, tab, newline and carriage return are
+/// written as `\\`, `\t`, `\n`, `\r`, and a byte that is not UTF-8 as `\xHH`; a space in a key needs no
+/// escape, because the tab comes first. A byte-order mark that begins a key is written as bytes too: at the
+/// beginning of a file, it would say how the file is encoded.
 pub(crate) fn write_line(out: &mut String, key: &str, value: &[u8]) {
     write_key(out, key);
     out.push('\t');
@@ -85,7 +85,8 @@ fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
 
-/// Key and value as they are written: the first tab divides them, or, in a line without tabs, the first space.
+/// Key and value as they are written: the first tab divides them, or, in a line without tabs, the first
+/// space.
 pub(super) fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = [b'\t', b' '].iter().find_map(|wanted| line.iter().position(|byte| byte == wanted))?;
     Some((&line[..end], &line[end + 1..]))

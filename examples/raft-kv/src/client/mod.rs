@@ -1,10 +1,11 @@
-//! The commands that read and write keys. `openraft-ctl` has the client: it finds the leader among the endpoints, repeats what may
-//! be repeated, and keeps "outcome unknown" apart from "not done".
+//! The commands that read and write keys. `openraft-ctl` has the client: it finds the leader among the
+//! endpoints, repeats what may be repeated, and keeps "outcome unknown" apart from "not done".
 //!
 //! # Layout
 //!
 //! - `commands`: put, cas and delete; `reads`: get and list.
-//! - `import`, `export`: many keys at once. `input`: the formats that `import` reads; `lines`: the one that `export` writes.
+//! - `import`, `export`: many keys at once. `input`: the formats that `import` reads; `lines`: the one that
+//!   `export` writes.
 
 pub(crate) mod commands;
 pub(crate) mod export;

@@ -1,5 +1,5 @@
-//! The demo's directory: the data of three nodes, and their base port. The port cannot change, because the membership
-//! contains it.
+//! The demo's directory: the data of three nodes, and their base port. The port cannot change, because the
+//! membership contains it.
 
 use std::fs;
 use std::net::TcpListener;

@@ -1,4 +1,5 @@
-//! The demo: three nodes with one command, which stops them, continues with the data, and leaves no process behind.
+//! The demo: three nodes with one command, which stops them, continues with the data, and leaves no process
+//! behind.
 
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;

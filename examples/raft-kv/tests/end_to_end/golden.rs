@@ -1,5 +1,6 @@
-//! A directory that release 0.1.0 wrote is opened whole: by the store, record for record, and by a node that goes on with
-//! it. `tests/golden/data-0.1.0/README.md` says how it was made. `release_0_2_0` has the data of the release after it.
+//! A directory that release 0.1.0 wrote is opened whole: by the store, record for record, and by a node that
+//! goes on with it. `tests/golden/data-0.1.0/README.md` says how it was made. `release_0_2_0` has the data of
+//! the release after it.
 
 mod release_0_2_0;
 

@@ -69,7 +69,8 @@ fn whoever_may_not_join_is_told_why_and_ends() {
     let (mut cluster, started) = Cluster::start(&[]);
     cluster.join_by(4, 1, &["--name", "other"]);
     assert_refused(&cluster.serve_to_its_end(4), 1, &["the cluster \"raft-kv\", not \"other\""]);
-    // A second directory with the id of a member. If that member led, the others would redirect the new node to itself.
+    // A second directory with the id of a member. If that member led, the others would redirect the new node
+    // to itself.
     let wiped = started.leader % 3 + 1;
     cluster.kill(wiped);
     std::fs::remove_dir_all(cluster.data(wiped)).unwrap();

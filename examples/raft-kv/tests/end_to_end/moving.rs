@@ -1,5 +1,5 @@
-//! A cluster of real processes is moved, node by node, while a client writes: what was acknowledged stays. `timed`
-//! bounds the gaps in service.
+//! A cluster of real processes is moved, node by node, while a client writes: what was acknowledged stays.
+//! `timed` bounds the gaps in service.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

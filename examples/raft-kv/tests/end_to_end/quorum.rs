@@ -1,5 +1,5 @@
-//! A cluster without a quorum. Messages and exit codes distinguish a write that was not proposed from one with an
-//! unknown outcome.
+//! A cluster without a quorum. Messages and exit codes distinguish a write that was not proposed from one
+//! with an unknown outcome.
 
 use openraft_test_support::wait::eventually;
 
@@ -7,7 +7,8 @@ use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn a_write_that_the_leader_cannot_commit_is_of_unknown_outcome() {
-    // The leader steps down late, so that the write surely reaches it while it leads; its deadline comes before.
+    // The leader steps down late, so that the write surely reaches it while it leads; its deadline comes
+    // before.
     let options = ["--election-min-ms", "5000", "--election-max-ms", "6000", "--write-timeout-ms", "1500"];
     let (mut cluster, started) = Cluster::start(&options);
     let others: Vec<usize> = (1..=3).filter(|id| *id != started.leader).collect();
@@ -33,8 +34,8 @@ fn removing_the_live_follower_while_the_other_is_dead_is_refused_unless_forced()
     // With the flag the change begins, and the service waits for the dead node.
     let forced = cluster.client_of(&running, "member remove", &["--force", &live]);
     assert_refused(&forced, 3, &["raft-kv: outcome unknown"]);
-    // The leader may have stepped down before it sent the entry. If the live follower won the next election, the change
-    // would then be lost, which an unknown outcome allows.
+    // The leader may have stepped down before it sent the entry. If the live follower won the next election,
+    // the change would then be lost, which an unknown outcome allows.
     cluster.kill_at_once(&[others[0]]);
     cluster.start_node(dead);
     let remaining = format!("{},{}", cluster.address(leader), cluster.address(dead));

@@ -1,5 +1,5 @@
-//! Bounds on how long something takes. A busy machine could break them, so these tests are ignored, and `.ci/run timed` runs
-//! them when nothing else runs.
+//! Bounds on how long something takes. A busy machine could break them, so these tests are ignored, and
+//! `.ci/run timed` runs them when nothing else runs.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Real processes in a temporary directory, each with a port for peers and one for clients, and requests as curl makes them.
+//! Real processes in a temporary directory, each with a port for peers and one for clients, and requests as
+//! curl makes them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, ExitStatus};
@@ -15,7 +16,8 @@ pub(crate) struct Cluster {
     nodes: NodeProcesses,
     founders: usize,
     peer_addresses: Vec<SocketAddr>,
-    /// Nodes listen for clients on all addresses, where an outgoing connection of any program could take a port. So these are low.
+    /// Nodes listen for clients on all addresses, where an outgoing connection of any program could take a
+    /// port. So these are low.
     client_ports: Vec<u16>,
     options: Vec<String>,
 }

@@ -1,4 +1,5 @@
-//! Whole clusters of processes, asked over HTTP as clients ask: at least what the tests of the original cover.
+//! Whole clusters of processes, asked over HTTP as clients ask: at least what the tests of the original
+//! cover.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Real processes keep real time.
 

@@ -1,11 +1,11 @@
 //! `Requests`: decides in which task each request of an HTTP/2 connection runs.
 //!
-//! Short requests cost least in the [task of their connection](one_task). But a handler that computes or blocks for long
-//! would delay all others there. So each request gets a task of its own, until the handlers of this connection have shown that they
-//! are short, and again after they have taken long.
+//! Short requests cost least in the [task of their connection](one_task). But a handler that computes or
+//! blocks for long would delay all others there. So each request gets a task of its own, until the handlers
+//! of this connection have shown that they are short, and again after they have taken long.
 //!
-//! The stream of a peer always gets a task of its own: before it sends, it lets the tasks of other groups run, so that their
-//! messages go together.
+//! The stream of a peer always gets a task of its own: before it sends, it lets the tasks of other groups
+//! run, so that their messages go together.
 
 pub(super) mod one_task;
 
@@ -25,10 +25,11 @@ use one_task::OneTask;
 
 /// How long a short request occupies a thread at most, on average. The time in which it waits does not count.
 const SHORT_US: u32 = 100;
-/// Requests get tasks of their own while those before them have taken this much longer than short ones. The system may interrupt any
-/// request for some milliseconds.
+/// Requests get tasks of their own while those before them have taken this much longer than short ones. The
+/// system may interrupt any request for some milliseconds.
 const TOLERATED_US: u32 = 10_000;
-/// The most excess time that is remembered. A connection begins with it, so at least its first hundred requests have their own tasks.
+/// The most excess time that is remembered. A connection begins with it, so at least its first hundred
+/// requests have their own tasks.
 const MAX_EXCESS_US: u32 = TOLERATED_US + 100 * SHORT_US;
 
 /// Starts the requests of one connection.
@@ -61,7 +62,8 @@ impl Requests {
         Self { task, excess: Arc::new(Excess(MAX_EXCESS_US.into())), has_stream: Arc::default() }
     }
 
-    /// Notes the path of a request that is about to start. From a peer's stream on, each request gets a task of its own.
+    /// Notes the path of a request that is about to start. From a peer's stream on, each request gets a task
+    /// of its own.
     pub(super) fn note_path(&self, path: &str) {
         if StreamKind::from_path(path).is_some() {
             self.has_stream.store(true, Relaxed);

@@ -1,8 +1,9 @@
 //! `OneTask`: runs a connection and its requests in one task.
 //!
-//! hyper starts a task for each request of HTTP/2, besides that of the connection. These tasks share one lock and wake each other for
-//! every message, which also wakes further threads of the runtime. In one task they take turns without either cost. And if many
-//! requests have an answer at the same time, the connection comes last and writes all answers together.
+//! hyper starts a task for each request of HTTP/2, besides that of the connection. These tasks share one lock
+//! and wake each other for every message, which also wakes further threads of the runtime. In one task they
+//! take turns without either cost. And if many requests have an answer at the same time, the connection comes
+//! last and writes all answers together.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -24,8 +25,8 @@ const MAX_POLLS: usize = 16;
 pub(crate) struct OneTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl OneTask {
-    /// Returns the handle, and the future that polls everything which is added. It ends when all that has ended and all handles
-    /// were dropped. A panic ends only the future that has panicked.
+    /// Returns the handle, and the future that polls everything which is added. It ends when all that has
+    /// ended and all handles were dropped. A panic ends only the future that has panicked.
     pub(crate) fn new() -> (Self, BoxFuture<'static, ()>) {
         let (sender, mut added) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         let all = stream::poll_fn(move |context| added.poll_recv(context))
@@ -39,8 +40,8 @@ impl OneTask {
     }
 }
 
-/// Runs `future`. If it is woken while it is polled, it is polled again at once. Tokio would put the task behind all others and
-/// wake another thread for it.
+/// Runs `future`. If it is woken while it is polled, it is polled again at once. Tokio would put the task
+/// behind all others and wake another thread for it.
 async fn poll_while_woken(future: impl Future<Output = ()>) {
     let mut future = pin!(future);
     let signal = Arc::new(Signal::default());

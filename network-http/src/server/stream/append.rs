@@ -1,5 +1,5 @@
-//! The append stream: passes appends to the cores of their groups in the order in which they arrive. The answers of one
-//! group come in the same order.
+//! The append stream: passes appends to the cores of their groups in the order in which they arrive. The
+//! answers of one group come in the same order.
 
 use futures::FutureExt;
 
@@ -7,11 +7,11 @@ use super::PeerStream;
 use super::in_order::InOrder;
 use crate::server::service::StreamEnd;
 
-/// Serves the stream until it ends. At most `limit` appends of one group wait for their answer. With more, the server
-/// stops reading, and the sender must wait.
+/// Serves the stream until it ends. At most `limit` appends of one group wait for their answer. With more,
+/// the server stops reading, and the sender must wait.
 ///
-/// If a core does not accept an append, the peer gets an error. It then begins a new stream for this group, because the
-/// appends after this one cannot be used without it.
+/// If a core does not accept an append, the peer gets an error. It then begins a new stream for this group,
+/// because the appends after this one cannot be used without it.
 pub(super) async fn run(mut stream: PeerStream, limit: usize) -> StreamEnd {
     let mut under_way = InOrder::new();
     // The group that has as many appends as are allowed.

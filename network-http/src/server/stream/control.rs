@@ -1,5 +1,5 @@
-//! The control stream, for votes, heartbeats, leader transfers and read indexes of all groups. Each request is answered
-//! as soon as its answer is ready. It does not wait for earlier requests.
+//! The control stream, for votes, heartbeats, leader transfers and read indexes of all groups. Each request
+//! is answered as soon as its answer is ready. It does not wait for earlier requests.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use crate::wire::frame::Frame;
 #[cfg(feature = "next-release")]
 use crate::wire::frame::Kind;
 
-/// Serves the stream until it ends. At most `limit` requests of one group wait for their answer at the same time. More are
-/// answered "overloaded", so that the other groups are still served.
+/// Serves the stream until it ends. At most `limit` requests of one group wait for their answer at the same
+/// time. More are answered "overloaded", so that the other groups are still served.
 pub(super) async fn run(mut stream: PeerStream, limit: usize) -> StreamEnd {
     let mut under_way = FuturesUnordered::new();
     // How many requests of each group are under way.

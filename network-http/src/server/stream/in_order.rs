@@ -1,5 +1,5 @@
-//! Waits for the answers of several groups at once. The answers of one group come in the order of its messages; groups do
-//! not wait for each other.
+//! Waits for the answers of several groups at once. The answers of one group come in the order of its
+//! messages; groups do not wait for each other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -47,7 +47,8 @@ impl<F: Future<Output = T> + Unpin, T> InOrder<F, T> {
         Self { under_way: FuturesUnordered::new(), groups: BTreeMap::new(), ready: VecDeque::new() }
     }
 
-    /// Adds the answer to the next message of `group`. Returns how many messages of this group are not answered.
+    /// Adds the answer to the next message of `group`. Returns how many messages of this group are not
+    /// answered.
     pub(super) fn push(&mut self, group: u64, answer: F) -> usize {
         let entry = self.groups.entry(group).or_insert(Group { next: 0, oldest: 0, early: BTreeMap::new() });
         let number = entry.next;
@@ -62,8 +63,8 @@ impl<F: Future<Output = T> + Unpin, T> InOrder<F, T> {
         self.groups.get(&group).map_or(0, |group| (group.next - group.oldest) as usize)
     }
 
-    /// The next answer and its group; `None` if there is nothing to wait for. If the future is dropped before it completes,
-    /// nothing is lost.
+    /// The next answer and its group; `None` if there is nothing to wait for. If the future is dropped before
+    /// it completes, nothing is lost.
     pub(super) async fn next(&mut self) -> Option<(u64, T)> {
         loop {
             if let Some(ready) = self.ready.pop_front() {

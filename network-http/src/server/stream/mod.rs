@@ -113,8 +113,8 @@ async fn serve(
     }
 }
 
-/// Reads the peer's hello, decides whether to accept the peer, and answers. `known` is the newest version of a cluster
-/// that the peer's program understands. Returns what serves the peer; `None` if it was refused.
+/// Reads the peer's hello, decides whether to accept the peer, and answers. `known` is the newest version of
+/// a cluster that the peer's program understands. Returns what serves the peer; `None` if it was refused.
 async fn shake_hands(
     reader: &mut FrameReader,
     known: ClusterVersion,

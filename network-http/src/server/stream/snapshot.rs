@@ -1,5 +1,5 @@
-//! The snapshot stream: receives the description of a snapshot, writes its content to a sink, and answers whether it
-//! was installed.
+//! The snapshot stream: receives the description of a snapshot, writes its content to a sink, and answers
+//! whether it was installed.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::wire::frame::{Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
-/// Serves the stream until it ends. Each frame must arrive `within` this time after the one before was handled.
-/// `resumes` says whether the sender can continue a transfer that broke.
+/// Serves the stream until it ends. Each frame must arrive `within` this time after the one before was
+/// handled. `resumes` says whether the sender can continue a transfer that broke.
 pub(super) async fn run(
     mut stream: PeerStream,
     intake: &Intake,

@@ -1,4 +1,5 @@
-//! Files as other tools make them, and files that are something else. Each refusal names what is really wrong.
+//! Files as other tools make them, and files that are something else. Each refusal names what is really
+//! wrong.
 
 use std::path::Path;
 

@@ -14,13 +14,15 @@ use crate::erased::bootstrap::{AnyBootstrap, AnyFormationNetwork, AnyTokenNetwor
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
 
-/// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last agreement on only
-/// when the plan is recorded. So no node votes or leads without it.
+/// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last
+/// agreement on only when the plan is recorded. So no node votes or leads without it.
 pub(crate) struct AskVersions {
     pub(crate) bootstrap: Arc<dyn AnyBootstrap>,
-    /// `None` with a network of the application. Only that network can say what it carries: see `RaftNetwork::known_version`.
+    /// `None` with a network of the application. Only that network can say what it carries: see
+    /// `RaftNetwork::known_version`.
     pub(crate) forwarder: Option<Forwarder>,
-    /// If this node sends a token, it forms no cluster with a node of this release that has none or another one.
+    /// If this node sends a token, it forms no cluster with a node of this release that has none or another
+    /// one.
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
     pub(crate) versions: Arc<Versions>,
     pub(crate) store_id: StoreId,

@@ -1,9 +1,11 @@
-//! How a new cluster and its groups get a version with client sessions, before a client is told that there are none.
+//! How a new cluster and its groups get a version with client sessions, before a client is told that there
+//! are none.
 //!
-//! The first membership states no version, because all nodes write it on their own, and some may run an earlier release. So a
-//! leader raises it. While the cluster forms, each node asks the others which version they know, and records the answer before it
-//! takes part in Raft. So every leader can raise the version, also if the first one has died and cannot be asked any more. A
-//! cluster without such a record is raised only by an operator.
+//! The first membership states no version, because all nodes write it on their own, and some may run an
+//! earlier release. So a leader raises it. While the cluster forms, each node asks the others which version
+//! they know, and records the answer before it takes part in Raft. So every leader can raise the version,
+//! also if the first one has died and cannot be asked any more. A cluster without such a record is raised
+//! only by an operator.
 //!
 //! If the nodes have a token, the entry that raises the version also requires the token.
 
@@ -33,7 +35,8 @@ const SESSION_WAITS: Duration = Duration::from_secs(2);
 enum RaisePlan {
     /// All nodes that formed it know this version. Any leader raises it.
     Agreed { version: ClusterVersion, requires_token: bool },
-    /// It is not known what they know. The first leader raises it to the newest version, if all show that they know it.
+    /// It is not known what they know. The first leader raises it to the newest version, if all show that
+    /// they know it.
     Ask,
 }
 
@@ -71,7 +74,8 @@ impl Versions {
         }
     }
 
-    /// The same for a node that has lost its log. It goes through the steps of forming again, but makes no plan.
+    /// The same for a node that has lost its log. It goes through the steps of forming again, but makes no
+    /// plan.
     pub(crate) fn of_an_old_cluster(self) -> Self {
         Self { may_be_new: false, ..self }
     }
@@ -98,7 +102,8 @@ impl Versions {
         async move { plans.changed().await.unwrap_or_default() }
     }
 
-    /// The version of the cluster, as far as it is committed. It never falls, also not while another membership is uncommitted.
+    /// The version of the cluster, as far as it is committed. It never falls, also not while another
+    /// membership is uncommitted.
     fn committed(&self, metrics: &Metrics) -> ClusterVersion {
         if metrics.membership.log_id <= metrics.committed {
             self.committed.fetch_max(metrics.membership.membership.version().0, Ordering::Relaxed);
@@ -137,7 +142,8 @@ impl Versions {
             };
             match RaiseAttempt::of(raised) {
                 RaiseAttempt::Raised => {
-                    // The plan must not end before the core has published the entry: the token would not be demanded in between.
+                    // The plan must not end before the core has published the entry: the token would not be
+                    // demanded in between.
                     raft.wait_for(|m| self.committed(m) >= to).await?;
                     return Some(());
                 }
@@ -151,7 +157,8 @@ impl Versions {
         }
     }
 
-    /// Before the leader `raft` opens a session: waits for a version with sessions, if one is on its way. Takes at most `within`.
+    /// Before the leader `raft` opens a session: waits for a version with sessions, if one is on its way.
+    /// Takes at most `within`.
     ///
     /// # Errors
     /// If it is still on its way. The client should ask again.

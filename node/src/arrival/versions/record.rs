@@ -1,5 +1,5 @@
-//! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is removed when the
-//! cluster has that version.
+//! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is
+//! removed when the cluster has that version.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -32,7 +32,8 @@ impl VersionRecord {
         serde_json::from_slice(&bytes).ok()
     }
 
-    /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one behind.
+    /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one
+    /// behind.
     pub(super) fn is_of(&self, identity: &Identity<u64>) -> bool {
         self.store_id == identity.replica.store_id && Some(self.cluster_id) == identity.cluster_id
     }

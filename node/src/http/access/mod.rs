@@ -1,8 +1,8 @@
 //! Who may do what. `docs/access.md` has the rules for operators.
 //!
-//! A request passes two checks. [`Gate::admit`] finds out who sends it, before anything else looks at it. [`Gate::permit`] compares
-//! that with the role that its route needs, refuses what a foreign web page sends (`origins`), and logs the orders of operators.
-//! `probes` is all that is answered without credentials.
+//! A request passes two checks. [`Gate::admit`] finds out who sends it, before anything else looks at it.
+//! [`Gate::permit`] compares that with the role that its route needs, refuses what a foreign web page sends
+//! (`origins`), and logs the orders of operators. `probes` is all that is answered without credentials.
 
 pub(crate) mod origins;
 pub(crate) mod probes;
@@ -28,8 +28,8 @@ use super::answers::refusal;
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
 
-/// Who has sent a request. The application's routes get it with axum's `Extension<Caller>`. It displays as words for a log, which
-/// never contain a token.
+/// Who has sent a request. The application's routes get it with axum's `Extension<Caller>`. It displays as
+/// words for a log, which never contain a token.
 #[derive(Clone, Debug)]
 pub struct Caller {
     visitor: Visitor,
@@ -38,8 +38,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The highest role that its certificate, its token and the address at which it came all allow. [`Role::Node`] if none of them
-    /// sets a limit.
+    /// The highest role that its certificate, its token and the address at which it came all allow.
+    /// [`Role::Node`] if none of them sets a limit.
     pub fn role(&self) -> Role {
         self.role
     }
@@ -83,7 +83,8 @@ pub(crate) fn at_address<F: Future>(for_peers: bool, request: F) -> AtAddress<F>
     REACHES_PEERS.scope(for_peers, request)
 }
 
-/// Whether the client of the present request may be sent to the address of another node. True outside of requests.
+/// Whether the client of the present request may be sent to the address of another node. True outside of
+/// requests.
 pub(crate) fn may_name_peers() -> bool {
     REACHES_PEERS.try_with(|reaches| *reaches).unwrap_or(true)
 }
@@ -133,8 +134,8 @@ impl Gate {
         }
     }
 
-    /// Checks `request` for a route that needs this role. If the application has taken it from a server of its own, it has no
-    /// [`Caller`], and the credentials are that server's matter.
+    /// Checks `request` for a route that needs this role. If the application has taken it from a server of
+    /// its own, it has no [`Caller`], and the credentials are that server's matter.
     pub(crate) fn permit<B>(&self, request: &Request<B>, needed: Role) -> Result<(), Denied> {
         let caller = request.extensions().get::<Caller>();
         let server = if caller.is_some() { Server::OfNode } else { Server::OfApplication };
@@ -156,8 +157,8 @@ impl Gate {
         verdict
     }
 
-    /// Reads a part of a request that is answered without it. If the connection closed with a part unread, the client might not get
-    /// the answer.
+    /// Reads a part of a request that is answered without it. If the connection closed with a part unread,
+    /// the client might not get the answer.
     pub(crate) async fn read_rest(&self, mut body: impl Body<Data = Bytes> + Unpin) {
         let rest = async {
             let mut read = 0;
@@ -172,7 +173,8 @@ impl Gate {
 }
 
 impl Denied {
-    /// Both kinds have the code `unauthorized`, from which clients of all releases know that nothing was done.
+    /// Both kinds have the code `unauthorized`, from which clients of all releases know that nothing was
+    /// done.
     pub(crate) fn answer(&self) -> Response<Full<Bytes>> {
         match self {
             Self::NoToken => {

@@ -1,7 +1,8 @@
 //! Refuses changes that a web page of another origin sends.
 //!
-//! A browser sends a `POST` of any page to any address without asking first, and shows its client certificate there. It names the
-//! page in `Origin`, and says in `Sec-Fetch-Site` whether that is the server's own. Other programs send neither header.
+//! A browser sends a `POST` of any page to any address without asking first, and shows its client certificate
+//! there. It names the page in `Origin`, and says in `Sec-Fetch-Site` whether that is the server's own. Other
+//! programs send neither header.
 
 use std::net::IpAddr;
 
@@ -16,8 +17,9 @@ pub(crate) struct Origins {
     pub(crate) trusted: Vec<String>,
     /// The node's own address, if it asks for no credentials.
     ///
-    /// The owner of a name can point it to such a node after a page was loaded, and the browser then takes the node for the page's
-    /// own server (DNS rebinding). So a page in plain text gives orders only under a name that no stranger controls.
+    /// The owner of a name can point it to such a node after a page was loaded, and the browser then takes
+    /// the node for the page's own server (DNS rebinding). So a page in plain text gives orders only under a
+    /// name that no stranger controls.
     pub(crate) unguarded_at: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The two questions that anybody may ask: whether the node runs, and whether it is ready. The answer is yes or no, and nothing else.
+//! The two questions that anybody may ask: whether the node runs, and whether it is ready. The answer is yes
+//! or no, and nothing else.
 
 use bytes::Bytes;
 use http_body_util::Full;

@@ -35,7 +35,8 @@ pub enum AdminErrorCode {
     Overloaded,
     /// Certainly nothing was written, and trying again does not help.
     Refused,
-    /// This request wrote nothing, because its client session has expired or a later write of the session came first.
+    /// This request wrote nothing, because its client session has expired or a later write of the session
+    /// came first.
     SessionOver,
     /// The write took effect in an earlier request, and its reply is no longer kept.
     ReplyDropped,

@@ -1,4 +1,5 @@
-//! The admin routes: what an operator asks a node for, over HTTP and in JSON. The table is in the crate's documentation.
+//! The admin routes: what an operator asks a node for, over HTTP and in JSON. The table is in the crate's
+//! documentation.
 
 pub(crate) mod answers;
 pub(crate) mod error;

@@ -2,7 +2,8 @@
 //!
 //! - A body must arrive at [`LEAST_RATE`]. One that has fallen behind by [`ENDED_BEHIND`] is ended.
 //! - It takes memory of the budget as its bytes arrive, not as its sender announces them.
-//! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it is refused.
+//! - It never waits for memory. If there is too little, bodies that have fallen behind are ended, or else it
+//!   is refused.
 //! - All bodies together leave a part of the budget to entries.
 
 pub(crate) mod room;
@@ -27,11 +28,11 @@ use self::room::{BodyMemory, Reserve, Upload};
 const LEAST_RATE: u64 = 8 << 10;
 /// As long as a client may take for the head of a request.
 const ENDED_BEHIND: Duration = Duration::from_secs(30);
-/// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients hold. The buffers
-/// of a connection are larger than that.
+/// A body of up to this size takes nothing of the budget, so small requests are read whatever other clients
+/// hold. The buffers of a connection are larger than that.
 pub(crate) const FREE_BYTES: usize = 16 << 10;
-/// How much of a refused body is read and thrown away. A client that is still sending when its connection closes may never see
-/// the answer.
+/// How much of a refused body is read and thrown away. A client that is still sending when its connection
+/// closes may never see the answer.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
 /// Why the body of a request was not read. As the answer of a route, it has the form of all errors of a node.
@@ -99,16 +100,16 @@ impl axum::response::IntoResponse for BodyError {
     }
 }
 
-/// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take, and at least
-/// the largest message of a leader. So a follower can always take what its leader sends.
+/// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take,
+/// and at least the largest message of a leader. So a follower can always take what its leader sends.
 pub(crate) fn share_of(config: &Config) -> u64 {
     let for_entries = config.memory_budget_bytes / 2;
     let largest_entry = config.max_proposal_bytes.saturating_add(openraft_adapters::ENTRY_OVERHEAD_BYTES);
     for_entries.saturating_sub((for_entries / 4).max(largest_entry).max(config.replication.max_append_bytes))
 }
 
-/// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no credit: a body
-/// that falls silent is behind from then on.
+/// Until when a body has kept the least rate, after `bytes` more have arrived at `now`. Being fast earns no
+/// credit: a body that falls silent is behind from then on.
 fn kept_until(before: Timestamp, bytes: usize, now: Timestamp) -> Timestamp {
     now.min(before + Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / LEAST_RATE))
 }

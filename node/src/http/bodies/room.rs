@@ -16,7 +16,8 @@ pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> 
 
 /// The memory for all bodies of a node.
 pub(crate) struct BodyMemory {
-    /// How many bytes they may hold together. A body that is alone may be larger; the excess is not taken from the budget.
+    /// How many bytes they may hold together. A body that is alone may be larger; the excess is not taken
+    /// from the budget.
     share: u64,
     holders: Mutex<Holders>,
 }

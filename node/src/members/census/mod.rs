@@ -73,8 +73,8 @@ impl<'a> FoundGroup<'a> {
         }
     }
 
-    /// The node that says itself that it leads. A leader at rest notices only after minutes that it has lost its majority, so
-    /// without one it does not count.
+    /// The node that says itself that it leads. A leader at rest notices only after minutes that it has lost
+    /// its majority, so without one it does not count.
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders =
             self.replicas.iter().filter(|(_, held)| held.takes_part() && held.info.role == "leader");
@@ -111,8 +111,8 @@ impl Census {
         groups
     }
 
-    /// The groups that need one of the `leaving` nodes: it has their only copy, or it votes and the other members of the cluster that
-    /// answer are no majority.
+    /// The groups that need one of the `leaving` nodes: it has their only copy, or it votes and the other
+    /// members of the cluster that answer are no majority.
     pub(crate) fn endangered_by(&self, leaving: &BTreeSet<u64>) -> BTreeSet<u64> {
         let stays = |id: u64| self.members.contains_key(&id) && !leaving.contains(&id);
         let endangered = |group: &FoundGroup<'_>| {
@@ -203,7 +203,8 @@ impl Replica {
         self.census(None, CENSUS_WITHIN).await.why_no_backup()
     }
 
-    /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member has this id.
+    /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member
+    /// has this id.
     pub(crate) fn census<'a>(
         &'a self,
         also: Option<(u64, &'a str)>,

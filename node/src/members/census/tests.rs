@@ -4,7 +4,8 @@ use super::*;
 use crate::members::misfit::Unfit;
 use crate::observe::group_info::GroupInfo;
 
-/// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its number.
+/// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its
+/// number.
 pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
     let answer =
         |id: &u64| (*id, Holdings { id: *id, store_id: store(*id), can_rejoin: true, ..Holdings::default() });

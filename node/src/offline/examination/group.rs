@@ -41,8 +41,8 @@ pub struct GroupExamination {
     pub members: Vec<MemberStatus>,
     /// What cannot be read, or does not fit its checksum.
     pub damage: Vec<String>,
-    /// The random id of the group. Groups with the same number and different ids have nothing in common. `None` for the group
-    /// 0, which has the id of the cluster, and for a replica that was not admitted yet.
+    /// The random id of the group. Groups with the same number and different ids have nothing in common.
+    /// `None` for the group 0, which has the id of the cluster, and for a replica that was not admitted yet.
     pub group_id: Option<String>,
     /// The indexes of the entries that cannot be read, in ascending order.
     pub damaged_entries: Vec<Range<u64>>,
@@ -50,7 +50,8 @@ pub struct GroupExamination {
     pub snapshot_is_damaged: bool,
     /// Why the replica takes no part in its group, if it does not.
     pub fault: Option<LogFault>,
-    /// Whether the node has left the group, or the group has ended. The next start removes what is left of it.
+    /// Whether the node has left the group, or the group has ended. The next start removes what is left of
+    /// it.
     pub has_ended: bool,
     /// The first entry of each leader in the log.
     #[serde(skip)]

@@ -17,8 +17,8 @@ use crate::parts::GROUP;
 
 /// What the directory of a node holds. The node must not run.
 ///
-/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes no byte, also in
-/// a directory of an earlier release, and works on a read-only disk.
+/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes
+/// no byte, also in a directory of an earlier release, and works on a read-only disk.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), openraft_node::ExaminationError> {
@@ -44,7 +44,8 @@ pub struct Examination {
     pub cluster_id: Option<String>,
     /// Its groups. The group 0 belongs to the cluster as a whole.
     pub groups: Vec<GroupExamination>,
-    /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is behind its log.
+    /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is
+    /// behind its log.
     pub damage: Vec<String>,
 }
 
@@ -64,8 +65,8 @@ impl Examination {
     /// Reads everything in the directory of a node that does not run.
     ///
     /// # Errors
-    /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other damage is a part of the
-    /// result.
+    /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other
+    /// damage is a part of the result.
     pub async fn read(dir: impl AsRef<Path>) -> Result<Self, ExaminationError> {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;

@@ -24,8 +24,8 @@ pub(crate) async fn examine(
     group: u64,
     record: Option<&GroupRecord<BasicNode>>,
 ) -> GroupExamination {
-    // The records of a store that is set back may be old: the node may have joined the group again since it has left it.
-    // Then it has a log.
+    // The records of a store that is set back may be old: the node may have joined the group again since it
+    // has left it. Then it has a log.
     let is_in_doubt = |record: &GroupRecord<_>| {
         let has_log = || store.groups().is_ok_and(|groups| groups.contains(&group));
         store.is_set_back() && record.stage == GroupStage::Removed && has_log()
@@ -94,7 +94,8 @@ fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
 }
 
 impl GroupExamination {
-    /// If the directory has no snapshot for the purged entries, the state machine has it: that is no damage then.
+    /// If the directory has no snapshot for the purged entries, the state machine has it: that is no damage
+    /// then.
     pub(crate) fn assume_own_snapshot(&mut self) {
         if let (Some(purged), None, false) = (self.purged, self.snapshot, self.snapshot_is_damaged) {
             self.has_own_snapshot = true;

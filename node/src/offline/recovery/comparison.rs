@@ -21,8 +21,8 @@ pub struct Comparison {
     pub groups: Vec<GroupComparison>,
     /// Why the directories cannot be compared, if they cannot.
     pub incomparable: Option<String>,
-    /// The index of the choice that loses nothing that another directory has. Of several, the least damaged. `None` if each
-    /// loses something.
+    /// The index of the choice that loses nothing that another directory has. Of several, the least damaged.
+    /// `None` if each loses something.
     pub best: Option<usize>,
 }
 
@@ -34,7 +34,8 @@ pub struct Choice {
     pub dir: PathBuf,
     /// Why no node could start on it.
     pub obstacle: Option<String>,
-    /// The directories from which its damage is filled. The other fields assume that [`Survivor::prepare`] gets them.
+    /// The directories from which its damage is filled. The other fields assume that [`Survivor::prepare`]
+    /// gets them.
     pub fill_from: Vec<PathBuf>,
     /// What would be mended, cut off or given up.
     pub changes: Vec<String>,

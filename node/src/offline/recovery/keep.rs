@@ -64,8 +64,8 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     sync_dir(to)
 }
 
-/// Copies `len` bytes. A block that cannot be read becomes zeros, so that it does not prevent the recovery. Returns the number
-/// of such blocks.
+/// Copies `len` bytes. A block that cannot be read becomes zeros, so that it does not prevent the recovery.
+/// Returns the number of such blocks.
 fn copy_content(
     read: impl Fn(&mut [u8], u64) -> io::Result<()>,
     len: u64,

@@ -18,7 +18,8 @@ pub(super) async fn carry_out(
     sources: &[Store],
 ) -> Result<(), StorageError> {
     if plan.sets_back() && !store.is_recovering() {
-        // If the recovery ends early, the node must not count in its old cluster with fewer entries than it has acknowledged.
+        // If the recovery ends early, the node must not count in its old cluster with fewer entries than it
+        // has acknowledged.
         let log = store.log(GROUP);
         let vote = log.log_state().await?.vote.vote;
         flushed(|io| log.save_vote(SavedVote::set_back(vote), io)).await?;
@@ -109,7 +110,8 @@ async fn remove(store: &Store, group: u64) -> Result<(), StorageError> {
     GroupStore::clear(store, group).await
 }
 
-/// A node does not create a group that it has left, because other nodes have it. In the new cluster, none has.
+/// A node does not create a group that it has left, because other nodes have it. In the new cluster, none
+/// has.
 async fn forget_removed(store: &Store) -> Result<(), StorageError> {
     for (group, record) in GroupStore::records(&**store)? {
         if record.stage == GroupStage::Removed {

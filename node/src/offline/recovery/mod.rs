@@ -1,7 +1,8 @@
-//! Recovery after a majority is permanently lost: reads the surviving directories, and makes a new cluster from one.
+//! Recovery after a majority is permanently lost: reads the surviving directories, and makes a new cluster
+//! from one.
 //!
-//! `plan` decides what becomes of each group of a directory, and `comparison` which directory to take. Both only compute.
-//! `keep` copies a damaged directory, and then `mend` carries out the plan.
+//! `plan` decides what becomes of each group of a directory, and `comparison` which directory to take. Both
+//! only compute. `keep` copies a damaged directory, and then `mend` carries out the plan.
 
 pub(crate) mod comparison;
 mod keep;
@@ -30,10 +31,11 @@ use crate::parts::GROUP;
 
 /// The directory of a node whose cluster has permanently lost its majority.
 ///
-/// No node may run on it meanwhile. [`open`](Survivor::open) reads everything in the directory and changes nothing.
-/// If several directories are left, a [`Comparison`](crate::Comparison) says which one to take. [`found_new_cluster`](Survivor::found_new_cluster)
-/// makes a cluster of this node alone from it, to which others can [`join`](crate::NodeBuilder::join).
-/// [`prepare`](Survivor::prepare) does so also for a directory that is damaged.
+/// No node may run on it meanwhile. [`open`](Survivor::open) reads everything in the directory and changes
+/// nothing. If several directories are left, a [`Comparison`](crate::Comparison) says which one to take.
+/// [`found_new_cluster`](Survivor::found_new_cluster) makes a cluster of this node alone from it, to which
+/// others can [`join`](crate::NodeBuilder::join). [`prepare`](Survivor::prepare) does so also for a directory
+/// that is damaged.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), openraft_node::RecoveryError> {
@@ -51,8 +53,9 @@ pub struct Survivor {
     pub id: u64,
     /// The name of its cluster.
     pub cluster: String,
-    /// The last entry of its log, or of its snapshot if that reaches further. This and the next three fields are of the group
-    /// 0, and say nothing of damage: use a [`Comparison`](crate::Comparison) to choose between directories.
+    /// The last entry of its log, or of its snapshot if that reaches further. This and the next three fields
+    /// are of the group 0, and say nothing of damage: use a [`Comparison`](crate::Comparison) to choose
+    /// between directories.
     pub last_log_id: Option<LogId<u64>>,
     /// The last entry that it knew to be committed. It may be behind.
     pub committed: Option<LogId<u64>>,
@@ -68,8 +71,8 @@ pub struct Survivor {
     store: Store,
 }
 
-/// Why a directory was not made into a cluster of its own. It is as it was, unless the error is `Storage` or comes from
-/// [`Recovery::carry_out`].
+/// Why a directory was not made into a cluster of its own. It is as it was, unless the error is `Storage` or
+/// comes from [`Recovery::carry_out`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -123,8 +126,8 @@ pub enum RecoveryError {
 }
 
 impl Survivor {
-    /// Opens the directory of a node that does not run, and reads every entry and snapshot in it. This changes no byte, and works
-    /// on a read-only disk.
+    /// Opens the directory of a node that does not run, and reads every entry and snapshot in it. This
+    /// changes no byte, and works on a read-only disk.
     ///
     /// # Errors
     /// If there is no store, it is in use or too damaged to open, or it was never part of a cluster.
@@ -150,21 +153,23 @@ impl Survivor {
         })
     }
 
-    /// For a program whose state machine keeps its snapshots outside the store: purged entries that no snapshot in the
-    /// directory covers are no damage then.
+    /// For a program whose state machine keeps its snapshots outside the store: purged entries that no
+    /// snapshot in the directory covers are no damage then.
     #[must_use]
     pub fn with_own_snapshots(mut self) -> Self {
         self.examination.groups.iter_mut().for_each(|group| group.assume_own_snapshot());
         self
     }
 
-    /// Whether the node can be started as it is: its directory is sound, and it is the only voter of all its groups.
+    /// Whether the node can be started as it is: its directory is sound, and it is the only voter of all its
+    /// groups.
     pub fn needs_no_recovery(&self) -> bool {
         !self.unfinished && !self.examination.is_damaged() && self.examination.is_only_voter()
     }
 
-    /// Contacts the other members of all groups, and returns the id and address of each that answers. An address that accepts
-    /// the connection and then sends nothing counts too, because it may be a member that hangs.
+    /// Contacts the other members of all groups, and returns the id and address of each that answers. An
+    /// address that accepts the connection and then sends nothing counts too, because it may be a member that
+    /// hangs.
     pub async fn answering(&self) -> Vec<String> {
         // The group 0 comes last, so that its store ids count: a node's status shows no others.
         let members = self.examination.groups.iter().rev().flat_map(|group| &group.members);
@@ -210,17 +215,19 @@ impl Survivor {
 
     /// Makes this node the only member of a new cluster that has the logs and the snapshots of the old one.
     ///
-    /// Writes that the old cluster acknowledged are lost if this node had not received them, and so are groups of which it has
-    /// no replica. Writes that were under way may take effect, because the whole log counts as committed from now on.
+    /// Writes that the old cluster acknowledged are lost if this node had not received them, and so are
+    /// groups of which it has no replica. Writes that were under way may take effect, because the whole log
+    /// counts as committed from now on.
     ///
-    /// The new cluster has ids of its own, so that its nodes and those of the old one refuse each other. The old ones could
-    /// still serve clients among themselves. Switch them off and move their directories aside first; here they are only asked
-    /// whether they answer. Delete these directories only when the new cluster serves.
+    /// The new cluster has ids of its own, so that its nodes and those of the old one refuse each other. The
+    /// old ones could still serve clients among themselves. Switch them off and move their directories aside
+    /// first; here they are only asked whether they answer. Delete these directories only when the new
+    /// cluster serves.
     ///
     /// `address` is where the others will find the node, `host:port`, if it is not the address that it had.
     ///
-    /// This call cuts nothing off. If a group has no snapshot file at all, it assumes that the state machine keeps
-    /// [its own](Self::with_own_snapshots); [`prepare`](Self::prepare) does not.
+    /// This call cuts nothing off. If a group has no snapshot file at all, it assumes that the state machine
+    /// keeps [its own](Self::with_own_snapshots); [`prepare`](Self::prepare) does not.
     ///
     /// # Errors
     /// See [`RecoveryError`]. It is `Damaged` if entries or groups would have to be given up.
@@ -236,11 +243,12 @@ impl Survivor {
         recovery.carry_out().await
     }
 
-    /// Like [`found_new_cluster`](Self::found_new_cluster) in two steps, and for a damaged directory too. This step changes
-    /// nothing. It checks that the recovery is possible, and says what it will do.
+    /// Like [`found_new_cluster`](Self::found_new_cluster) in two steps, and for a damaged directory too.
+    /// This step changes nothing. It checks that the recovery is possible, and says what it will do.
     ///
-    /// Damaged entries and snapshots are taken from `sources`, other directories of the same cluster, which are only read. If
-    /// none has an entry, the log is cut off before it. A group of which nothing can be used is given up.
+    /// Damaged entries and snapshots are taken from `sources`, other directories of the same cluster, which
+    /// are only read. If none has an entry, the log is cut off before it. A group of which nothing can be
+    /// used is given up.
     ///
     /// # Errors
     /// See [`RecoveryError`]. It is `Damaged` if nothing of the group 0 can be used.
@@ -287,7 +295,8 @@ impl Survivor {
     }
 }
 
-/// A recovery that is possible, and has changed nothing yet. [`Survivor::prepare`] returns it. Its fields are for showing.
+/// A recovery that is possible, and has changed nothing yet. [`Survivor::prepare`] returns it. Its fields are
+/// for showing.
 #[non_exhaustive]
 #[must_use = "nothing is recovered before `carry_out`"]
 pub struct Recovery {
@@ -297,7 +306,8 @@ pub struct Recovery {
     pub last_log_id: Option<LogId<u64>>,
     /// What will be mended, cut off or given up, in sentences. Empty if the directory is taken as it is.
     pub changes: Vec<String>,
-    /// Where a copy of the whole directory is kept before anything is changed, if it is damaged or a group is given up.
+    /// Where a copy of the whole directory is kept before anything is changed, if it is damaged or a group is
+    /// given up.
     pub copy: Option<PathBuf>,
     plan: RecoveryPlan,
     survivor: Survivor,
@@ -305,8 +315,8 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Keeps the copy, makes the changes, and makes the node the only member of a new cluster. All of it is durable when this
-    /// returns.
+    /// Keeps the copy, makes the changes, and makes the node the only member of a new cluster. All of it is
+    /// durable when this returns.
     ///
     /// # Errors
     /// If something cannot be read or written. Open the directory again to continue.

@@ -1,8 +1,9 @@
 //! What a recovery makes of each group of a directory, so that the node can start.
 //!
-//! A state is a snapshot and the entries after it, without a gap. The plan chooses the snapshot with which the state reaches
-//! furthest. It takes what is damaged from other directories: within one group, entries with the same log id are equal. At the
-//! first entry that nobody has, it cuts the log off, because the later ones would be applied to another state than they were.
+//! A state is a snapshot and the entries after it, without a gap. The plan chooses the snapshot with which
+//! the state reaches furthest. It takes what is damaged from other directories: within one group, entries
+//! with the same log id are equal. At the first entry that nobody has, it cuts the log off, because the later
+//! ones would be applied to another state than they were.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -37,7 +38,8 @@ pub(super) enum GroupPlan {
 /// How a group gets a state without a gap.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KeptState {
-    /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not count.
+    /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not
+    /// count.
     pub(super) replaced_from: Option<u64>,
     pub(super) snapshot: SnapshotStep,
     /// The snapshot covers damaged entries, so the log is purged up to here.
@@ -105,8 +107,9 @@ impl RecoveryPlan {
         })
     }
 
-    /// Whether the directory has less than it had, for ever or at some step of the plan. If a snapshot has replaced a log, only
-    /// that snapshot has its last entries, and they are missing from its removal until the copy of another one is complete.
+    /// Whether the directory has less than it had, for ever or at some step of the plan. If a snapshot has
+    /// replaced a log, only that snapshot has its last entries, and they are missing from its removal until
+    /// the copy of another one is complete.
     pub(super) fn sets_back(&self) -> bool {
         let removes_only_copy = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
         self.gives_up() || self.groups.values().any(removes_only_copy)
@@ -196,8 +199,8 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
 }
 
 impl GroupPlan {
-    /// In a store that `is_incomplete`, a snapshot beyond the end of the log may have what is lost. So a recovery that was
-    /// interrupted while it copied a snapshot takes that snapshot again.
+    /// In a store that `is_incomplete`, a snapshot beyond the end of the log may have what is lost. So a
+    /// recovery that was interrupted while it copied a snapshot takes that snapshot again.
     fn of(own: &GroupExamination, is_incomplete: bool, sources: &[(usize, &GroupExamination)]) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
@@ -281,7 +284,8 @@ impl KeptState {
 }
 
 impl Examination {
-    /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to one cluster.
+    /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to
+    /// one cluster.
     pub(super) fn is_of_same_cluster(&self, other: &Self) -> bool {
         if self.has_lost_cluster_id() || other.has_lost_cluster_id() {
             return self.cluster == other.cluster && (self.has_member(other) || other.has_member(self));
@@ -300,7 +304,8 @@ impl Examination {
 }
 
 impl GroupExamination {
-    /// If both have lost the id of the group, the ids of the members' stores show it: each belongs to one group.
+    /// If both have lost the id of the group, the ids of the members' stores show it: each belongs to one
+    /// group.
     pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
         let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
         self.group_id == other.group_id
@@ -318,8 +323,9 @@ impl GroupExamination {
             .filter(|covered| covered.index >= self.purged.next_index() && !self.log_ids().holds(covered))
     }
 
-    /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ from the true one
-    /// anywhere behind what it knew to be committed, and behind the entries of the snapshot's last leader.
+    /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ
+    /// from the true one anywhere behind what it knew to be committed, and behind the entries of the
+    /// snapshot's last leader.
     fn end_of_log(&self) -> u64 {
         let end = self.last_log_id.next_index();
         let Some(covered) = self.replacing_snapshot() else { return end };

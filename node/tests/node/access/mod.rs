@@ -1,4 +1,5 @@
-//! Who may do what: `table` has every route against every caller, `addresses` the further addresses of a node.
+//! Who may do what: `table` has every route against every caller, `addresses` the further addresses of a
+//! node.
 
 mod addresses;
 mod table;

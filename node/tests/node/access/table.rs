@@ -80,7 +80,8 @@ async fn start(dir: &Path, list: &[(u64, String)], guard: impl FnOnce(Builder) -
     node
 }
 
-/// There is no node 9 and no group 9, and `require-token` takes no query. So an order that is let through changes nothing.
+/// There is no node 9 and no group 9, and `require-token` takes no query. So an order that is let through
+/// changes nothing.
 fn filled(route: &str) -> String {
     route.replace("{id}", "9").replace("{group}", "9").replace("require-token", "require-token?not")
 }
@@ -222,7 +223,8 @@ async fn the_table_has_every_route_of_the_library() {
     let node = builder(dir.path(), 1, &list).start().await.unwrap();
     node.ready().await.unwrap();
 
-    // A router lists its paths only for debugging. The other paths are compared with constants in the sources.
+    // A router lists its paths only for debugging. The other paths are compared with constants in the
+    // sources.
     let admin = format!("{:?}", node.raft_node().admin_routes());
     let admin = admin.split_once("fallback_router").unwrap().0;
     let mut paths: BTreeSet<_> = paths_after(admin, ": \"").map(|path| format!("/node/v1{path}")).collect();

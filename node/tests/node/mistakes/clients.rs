@@ -140,8 +140,8 @@ async fn without_a_session_a_write_that_a_proxy_could_not_finish_is_not_sent_aga
     server.abort();
 }
 
-/// Passes connections on to `target`. While the flag is set, no answer comes back. When it is unset, the connections that
-/// lacked one break.
+/// Passes connections on to `target`. While the flag is set, no answer comes back. When it is unset, the
+/// connections that lacked one break.
 async fn line(target: String) -> (String, watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

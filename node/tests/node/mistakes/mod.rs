@@ -1,5 +1,5 @@
-//! Mistakes that a new user is likely to make. Each must give an error message with cause and remedy. `table` checks
-//! that `docs/troubleshooting.md` lists the same messages.
+//! Mistakes that a new user is likely to make. Each must give an error message with cause and remedy. `table`
+//! checks that `docs/troubleshooting.md` lists the same messages.
 
 mod clients;
 mod dialling;

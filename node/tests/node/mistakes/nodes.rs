@@ -57,8 +57,8 @@ pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
     words
 }
 
-/// Writes to a node until its error matches this `row` of the table. The node knows the cause only after it has
-/// contacted the others.
+/// Writes to a node until its error matches this `row` of the table. The node knows the cause only after it
+/// has contacted the others.
 pub(crate) async fn why_not_written<A: App>(
     node: &Node<A>,
     command: impl Fn() -> A::Command,

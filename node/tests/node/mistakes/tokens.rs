@@ -198,7 +198,8 @@ async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_
     }
     end(nodes).await;
 
-    // No write has followed, so the stores do not know that it is taken back. A new node receives the entry that once required the token.
+    // No write has followed, so the stores do not know that it is taken back. A new node receives the entry
+    // that once required the token.
     let [first, second] = site.two([None; 2]).await;
     let third = site.start(3, None).await;
     soon(third.ready()).await.unwrap();
@@ -282,7 +283,8 @@ async fn a_node_does_not_start_with_the_token_of_a_client() {
     refusal(Directories::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
 }
 
-/// Whether `node` refuses an empty request to `path` for its token. Otherwise it must find fault with the content.
+/// Whether `node` refuses an empty request to `path` for its token. Otherwise it must find fault with the
+/// content.
 async fn refuses(node: &Node<Words>, path: &str, token: Option<&str>) -> bool {
     let version = format!("x-raft-wire-version: {WIRE_VERSION}");
     let token = token.map(|token| format!("authorization: Bearer {token}"));

@@ -98,8 +98,8 @@ impl Version for Rich {
 }
 app!(Rich);
 
-/// Adds as well, with another reply. Serde derives for its state and for one of its commands, and postcard cannot read them
-/// back.
+/// Adds as well, with another reply. Serde derives for its state and for one of its commands, and postcard
+/// cannot read them back.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Loose {

@@ -221,14 +221,15 @@ async fn damage_in_one_group_costs_no_other_group_anything() {
     assert_eq!(words_served(dir).await, 1);
 }
 
-/// A crash came after a snapshot was installed. The log still has entries that were never committed, of a later term than the
-/// snapshot's last entry (paper, figure 8).
+/// A crash came after a snapshot was installed. The log still has entries that were never committed, of a
+/// later term than the snapshot's last entry (paper, figure 8).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_a_later_leader_that_a_snapshot_has_replaced_is_recovered() {
     use openraft_adapters::{Entry, EntryPayload, EntryRange, IdentityStore, flushed};
     use openraft_engine::{BasicNode, LogId, Membership, StoreId, StoredMembership, Vote};
     openraft_adapters::declare_raft_types!(T: D = String);
-    // The log ends before the snapshot, and behind it. The snapshot may have been fetched for a damaged entry.
+    // The log ends before the snapshot, and behind it. The snapshot may have been fetched for a damaged
+    // entry.
     for (stale, is_damaged) in [(1, false), (10, false), (10, true)] {
         let dir = tempfile::tempdir().unwrap();
         written(dir.path(), true).await;

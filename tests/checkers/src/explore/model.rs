@@ -41,7 +41,8 @@ pub struct Situation {
     /// The world.
     pub world: World,
     spent: [u8; COSTS],
-    /// Whether the messages of a link arrive in order, and whether those that were overtaken may still arrive.
+    /// Whether the messages of a link arrive in order, and whether those that were overtaken may still
+    /// arrive.
     ordered: bool,
     late_arrive: bool,
 }
@@ -262,8 +263,8 @@ impl Moves<'_> {
         self.situation.spent[cost as usize] < self.search.scope.budgets[cost as usize]
     }
 
-    /// Adds a move. If the budgets allow it, also adds the same move with a disk that does not complete its writes at
-    /// once, and with a crash before it does.
+    /// Adds a move. If the budgets allow it, also adds the same move with a disk that does not complete its
+    /// writes at once, and with a crash before it does.
     fn push(&mut self, node: u64, steps: Vec<Step>, costs: &[Cost]) {
         if !costs.iter().all(|cost| self.left(*cost)) {
             return;

@@ -25,7 +25,8 @@ pub struct Outcome {
     pub scope: &'static str,
     /// The number of different states.
     pub states: usize,
-    /// The largest number of moves in a row. If the search goes by breadth, this is the distance of the farthest state.
+    /// The largest number of moves in a row. If the search goes by breadth, this is the distance of the
+    /// farthest state.
     pub depth: usize,
     /// Whether all states were visited.
     pub complete: bool,
@@ -74,13 +75,13 @@ impl fmt::Display for Outcome {
 pub enum Order {
     /// The nearest first. Each state that was found and not visited yet takes some kilobytes of memory.
     Breadth,
-    /// The last found first. This takes hardly any memory. If an invariant is broken, a second search by breadth finds
-    /// the shortest way there.
+    /// The last found first. This takes hardly any memory. If an invariant is broken, a second search by
+    /// breadth finds the shortest way there.
     Depth,
 }
 
-/// Searches a scope until all states were visited, an invariant is broken, or `limit` has passed. From time to time,
-/// calls `progress` with the number of states and the depth.
+/// Searches a scope until all states were visited, an invariant is broken, or `limit` has passed. From time
+/// to time, calls `progress` with the number of states and the depth.
 ///
 /// # Errors
 /// If the scope's script or change cannot be read.
@@ -95,7 +96,8 @@ pub fn run(
 ) -> Result<Outcome, String> {
     let search = Search::new(scope)?;
     let stop = search.stop();
-    // With one thread, a search by breadth visits the states strictly by distance. So the first violation is the nearest.
+    // With one thread, a search by breadth visits the states strictly by distance. So the first violation is
+    // the nearest.
     let checker = search.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
     match order {
         Order::Breadth => Ok(finish(scope, checker.spawn_bfs(), &stop, limit, &mut progress)),

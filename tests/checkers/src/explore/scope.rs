@@ -11,20 +11,22 @@ pub enum Cost {
     Timeout,
     /// A leader's heartbeat is due.
     Beat,
-    /// A leader sleeps so long that it has not heard from its quorum, or that the deadline of a transfer passes.
+    /// A leader sleeps so long that it has not heard from its quorum, or that the deadline of a transfer
+    /// passes.
     Sleep,
     /// A leader gives up the messages that are under way to a follower.
     GiveUp,
     /// The pause after that ends.
     Retry,
-    /// A node crashes, at any time or before its disk has completed the writes of a step. It may restart at any time.
+    /// A node crashes, at any time or before its disk has completed the writes of a step. It may restart at
+    /// any time.
     Crash,
     /// A message arrives twice.
     Duplicate,
     /// A message arrives after one that was sent later on the same link.
     Reorder,
-    /// A disk does not complete the writes of a step at once. It may complete any part of them later, or the node may
-    /// crash.
+    /// A disk does not complete the writes of a step at once. It may complete any part of them later, or the
+    /// node may crash.
     Delay,
     /// A client writes to a leader.
     Write,
@@ -104,20 +106,21 @@ pub struct Scope {
     pub about: &'static str,
     /// The commands of a script that come before the search.
     pub begin: &'static [&'static str],
-    /// Whether all nodes begin in the same state, but for their ids. Then the first timeout is that of the first node.
+    /// Whether all nodes begin in the same state, but for their ids. Then the first timeout is that of the
+    /// first node.
     pub symmetric: bool,
     /// How often each kind of [`Cost`] may happen, in the order of their numbers.
     pub budgets: [u8; COSTS],
-    /// Whether disks may complete any number of their oldest writes at any time. Otherwise a disk completes the writes of
-    /// a step at once, but for [`Cost::Delay`].
+    /// Whether disks may complete any number of their oldest writes at any time. Otherwise a disk completes
+    /// the writes of a step at once, but for [`Cost::Delay`].
     pub free_disks: bool,
-    /// Whether messages may arrive in any order. Otherwise the messages of a link arrive in the order in which they were
-    /// sent, but for [`Cost::Reorder`]. Any of them may be lost.
+    /// Whether messages may arrive in any order. Otherwise the messages of a link arrive in the order in
+    /// which they were sent, but for [`Cost::Reorder`]. Any of them may be lost.
     pub free_links: bool,
     /// Whether state machines may work at any time. Otherwise they work at once.
     pub free_machines: bool,
-    /// The largest number of messages that may be under way, without spent ones. The search makes no move that exceeds
-    /// it.
+    /// The largest number of messages that may be under way, without spent ones. The search makes no move
+    /// that exceeds it.
     pub under_way_max: usize,
     /// The change for [`Cost::Change`], as in a script.
     pub change: &'static str,

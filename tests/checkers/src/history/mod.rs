@@ -1,10 +1,11 @@
 //! Checks whether histories of operations on a key-value store are linearizable.
 //!
-//! A history has the call, the return and the outcome of each operation. It is linearizable if each operation can take
-//! effect at one instant between its call and its return, so that a single register would have returned the same. Each
-//! key is a register of its own. An operation of unknown outcome may take effect at any time after its call, or never. An
-//! operation that has failed never takes effect. But if a cas has failed because of its condition and returned the value
-//! that it found, the key had this value at some instant.
+//! A history has the call, the return and the outcome of each operation. It is linearizable if each operation
+//! can take effect at one instant between its call and its return, so that a single register would have
+//! returned the same. Each key is a register of its own. An operation of unknown outcome may take effect at
+//! any time after its call, or never. An operation that has failed never takes effect. But if a cas has
+//! failed because of its condition and returned the value that it found, the key had this value at some
+//! instant.
 //!
 //! - [`operation`]: one operation, and histories as lines of JSON.
 //! - `register`: the operations on one key, and what follows from which operation saw which value.
@@ -40,7 +41,8 @@ pub struct Summary {
     pub unknown: usize,
     /// The number of keys.
     pub keys: usize,
-    /// The keys for which the search was given up. This happens only because of deletes: without them, a search is short.
+    /// The keys for which the search was given up. This happens only because of deletes: without them, a
+    /// search is short.
     pub undecided: Vec<String>,
 }
 
@@ -60,8 +62,8 @@ impl fmt::Display for Summary {
     }
 }
 
-/// A search is given up after it has tried this many operations, and this many more for each operation on the key. For
-/// ordinary histories, the number of tries for each operation is about the number of clients.
+/// A search is given up after it has tried this many operations, and this many more for each operation on the
+/// key. For ordinary histories, the number of tries for each operation is about the number of clients.
 const EFFORT: u64 = 50_000_000;
 const EFFORT_PER_OPERATION: u64 = 500;
 

@@ -5,7 +5,8 @@ use std::io::{self, BufRead, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// One operation of a client on one key. All times are nanoseconds on the clock of the process that wrote the history.
+/// One operation of a client on one key. All times are nanoseconds on the clock of the process that wrote the
+/// history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// The client.
@@ -27,8 +28,8 @@ pub struct Operation {
     pub return_ns: Option<u64>,
     /// The outcome.
     pub outcome: Outcome,
-    /// The value that a get returned. `None` with [`Outcome::Ok`]: the key is absent. For a cas that has failed because
-    /// of its condition: the value that it found, if the store returned it.
+    /// The value that a get returned. `None` with [`Outcome::Ok`]: the key is absent. For a cas that has
+    /// failed because of its condition: the value that it found, if the store returned it.
     #[serde(default)]
     pub read: Option<String>,
 }

@@ -1,10 +1,11 @@
-//! Translates the operations on one key into steps of one register. Also decides which operations certainly took effect,
-//! and until when, so that the search has less to try.
+//! Translates the operations on one key into steps of one register. Also decides which operations certainly
+//! took effect, and until when, so that the search has less to try.
 //!
-//! This is easy for a value that only one operation stored. If somebody read the value, that operation took effect, and it
-//! did so before the read returned, even if its own outcome is unknown. If nobody read the value, a write of unknown outcome
-//! makes no difference and is left out. An operation remains optional only if several operations stored its value. In a
-//! history with unique values, these are only deletes of unknown outcome: they all store the absence of the key.
+//! This is easy for a value that only one operation stored. If somebody read the value, that operation took
+//! effect, and it did so before the read returned, even if its own outcome is unknown. If nobody read the
+//! value, a write of unknown outcome makes no difference and is left out. An operation remains optional only
+//! if several operations stored its value. In a history with unique values, these are only deletes of unknown
+//! outcome: they all store the absence of the key.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -58,7 +59,8 @@ pub(super) struct Step {
     pub(super) until: u64,
 }
 
-/// Operations with the same effect and an unknown outcome. Each takes effect once, at any time after its call, or never.
+/// Operations with the same effect and an unknown outcome. Each takes effect once, at any time after its
+/// call, or never.
 #[derive(Clone, Debug)]
 pub(super) struct Optional {
     pub(super) effect: Effect,
@@ -184,8 +186,9 @@ impl Register {
 
     /// Moves the calls of some steps to a later time, so that the search has less to try.
     ///
-    /// If only one step stores a value, all steps that need it come directly after that step: if another value were
-    /// stored between them, this one would be gone. So the storing step may as well have been called when the last of the others was.
+    /// If only one step stores a value, all steps that need it come directly after that step: if another
+    /// value were stored between them, this one would be gone. So the storing step may as well have been
+    /// called when the last of the others was.
     fn delay(&mut self) {
         let mut swap_of = vec![None; self.values.len()];
         for (index, step) in self.steps.iter().enumerate() {
@@ -296,8 +299,8 @@ fn draft<'a>(operation: &'a Operation, names: &mut Names<'a>) -> Option<Draft> {
         (Op::Cas, Outcome::Fail) => {
             operation.read.as_ref()?;
             if operation.read == operation.expect {
-                // It read the expected value and failed anyway. No order explains this, so it gets a value that
-                // nobody stores.
+                // It read the expected value and failed anyway. No order explains this, so it gets a value
+                // that nobody stores.
                 Effect::See(names.fresh())
             } else {
                 Effect::See(id(&operation.read))
@@ -313,8 +316,8 @@ fn draft<'a>(operation: &'a Operation, names: &mut Names<'a>) -> Option<Draft> {
     Some(Draft { step: Step { effect, call: operation.call_ns, until }, required })
 }
 
-/// If only one operation stores a value and somebody has read it, that operation took effect before the read returned. Notes
-/// this for all such operations.
+/// If only one operation stores a value and somebody has read it, that operation took effect before the read
+/// returned. Notes this for all such operations.
 fn hasten(drafts: &mut [Draft], sources: &[Source]) {
     let required = drafts.iter().enumerate().filter(|(_, draft)| draft.required);
     let mut queue: BinaryHeap<_> =
@@ -335,7 +338,8 @@ fn hasten(drafts: &mut [Draft], sources: &[Source]) {
     }
 }
 
-/// Finds the values that are needed by a step that takes effect, or by an optional one that may store such a value.
+/// Finds the values that are needed by a step that takes effect, or by an optional one that may store such a
+/// value.
 fn wanted(drafts: &[Draft], values: usize) -> Vec<bool> {
     let mut wanted = vec![false; values];
     let mut optional: BTreeMap<ValueId, Vec<ValueId>> = BTreeMap::new();

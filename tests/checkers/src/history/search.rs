@@ -1,19 +1,22 @@
 //! Searches for an order in which the steps on one register may have taken effect.
 //!
-//! The algorithm is that of Wing and Gong with Lowe's improvement. A step may be next if it was called before any
-//! remaining step had to be done. A state that is reached in two ways is examined once. Five rules avoid branches that
-//! make no difference:
-//! 1. A step that sees the present value and changes nothing is taken at once. Taking it later is never better.
-//! 2. If no step sees the present value, a store of another unseen value is taken at once, before any other store.
-//! 3. A value that the register has only once must not be overwritten while a remaining step sees it. If that step stores
-//!    a value itself, it is next.
+//! The algorithm is that of Wing and Gong with Lowe's improvement. A step may be next if it was called before
+//! any remaining step had to be done. A state that is reached in two ways is examined once. Five rules avoid
+//! branches that make no difference:
+//! 1. A step that sees the present value and changes nothing is taken at once. Taking it later is never
+//!    better.
+//! 2. If no step sees the present value, a store of another unseen value is taken at once, before any other
+//!    store.
+//! 3. A value that the register has only once must not be overwritten while a remaining step sees it. If that
+//!    step stores a value itself, it is next.
 //! 4. An optional operation is used only if a waiting operation would see its effect.
-//! 5. If no remaining step sees the present value, the next step is a store. It may be possible to store a value that the
-//!    register has only once, take all steps that see it, and continue so until a value that no step sees. Then no other way
-//!    is tried, because in any valid order these steps can be moved to the front.
+//! 5. If no remaining step sees the present value, the next step is a store. It may be possible to store a
+//!    value that the register has only once, take all steps that see it, and continue so until a value that
+//!    no step sees. Then no other way is tried, because in any valid order these steps can be moved to the
+//!    front.
 //!
-//! By rule 5, a history without deletes is decided in one pass. With deletes, the register can have the same value again
-//! and again. Then the search can branch, and has a limit.
+//! By rule 5, a history without deletes is decided in one pass. With deletes, the register can have the same
+//! value again and again. Then the search can branch, and has a limit.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +41,8 @@ pub(super) fn search(register: &Register, effort: u64) -> Verdict {
     search_how_far(register, effort).0
 }
 
-/// Like [`search`], but also returns a time: all steps of the longest order that was found returned before it.
+/// Like [`search`], but also returns a time: all steps of the longest order that was found returned before
+/// it.
 pub(super) fn search_how_far(register: &Register, effort: u64) -> (Verdict, u64) {
     let mut search = Search::new(register, effort);
     (search.run(), search.furthest)
@@ -70,8 +74,8 @@ struct Search<'a> {
     taken: Vec<u32>,
     digest: u128,
     frames: Vec<Frame>,
-    /// The states that were reached, each with the smallest number of optional operations of the first kind that led
-    /// there.
+    /// The states that were reached, each with the smallest number of optional operations of the first kind
+    /// that led there.
     reached: BTreeMap<u128, usize>,
     /// Whether the search has branched, so that a state may be reached in two ways.
     branches: bool,
@@ -117,7 +121,8 @@ enum Move {
 impl Events {
     fn new(register: &Register) -> Self {
         let steps = register.steps.len();
-        // At the same instant, calls come before returns, so that operations which only touch count as concurrent.
+        // At the same instant, calls come before returns, so that operations which only touch count as
+        // concurrent.
         let calls = register.steps.iter().zip(0u32..).map(|(step, index)| (step.call, false, index));
         let untils = register.steps.iter().zip(0u32..).map(|(step, index)| (step.until, true, index));
         let mut order: Vec<(u64, bool, u32)> = calls.chain(untils).collect();
@@ -311,8 +316,8 @@ impl<'a> Search<'a> {
         (0..self.used.len()).filter(useful).map(Move::Optional).collect()
     }
 
-    /// The stores that may be next. The best last: values that come once, and of these the one that is seen for the last
-    /// time first.
+    /// The stores that may be next. The best last: values that come once, and of these the one that is seen
+    /// for the last time first.
     fn stores(&self) -> Vec<u32> {
         let store = |step: &u32| match self.effect(*step) {
             Effect::Store(value) => {
@@ -417,8 +422,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A pseudo-random number for this member of this family. Sets are compared by the sum of their members' numbers. A
-/// collision within one search is less likely than a hardware fault.
+/// A pseudo-random number for this member of this family. Sets are compared by the sum of their members'
+/// numbers. A collision within one search is less likely than a hardware fault.
 fn digest(family: u64, member: usize) -> u128 {
     let half = |seed: u64| {
         let mut mixed = (family ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (member as u64);

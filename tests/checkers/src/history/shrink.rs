@@ -1,11 +1,11 @@
 //! Finds a small part of a history that already shows that no order of its operations explains the answers.
 //!
-//! There are three ways to leave operations out. With each of them, if the whole history had an order, the part would have one
-//! too. So if the part has none, neither has the whole.
-//! - Keep the beginning, up to a point in time. Operations that were called later are left out. Those that returned later may
-//!   not have taken effect yet, so their outcome becomes unknown.
-//! - Keep the end, from a point in time on. The register may have had any value before. The outcome of operations that were
-//!   called before and returned later becomes unknown.
+//! There are three ways to leave operations out. With each of them, if the whole history had an order, the
+//! part would have one too. So if the part has none, neither has the whole.
+//! - Keep the beginning, up to a point in time. Operations that were called later are left out. Those that
+//!   returned later may not have taken effect yet, so their outcome becomes unknown.
+//! - Keep the end, from a point in time on. The register may have had any value before. The outcome of
+//!   operations that were called before and returned later becomes unknown.
 //! - Leave out single operations, together with all that need the values which they stored.
 
 use std::borrow::Cow;
@@ -24,15 +24,17 @@ pub(super) struct Part<'a> {
     pub(super) anything_before: bool,
 }
 
-/// The limit for the work of all searches together. When it is reached, the part that was found by then is the result.
+/// The limit for the work of all searches together. When it is reached, the part that was found by then is
+/// the result.
 const EFFORT: u64 = 50_000_000;
 
-/// The first part that is tried reaches from so many returns before a point in time to so many after it. The next ones reach
-/// twice as far each.
+/// The first part that is tried reaches from so many returns before a point in time to so many after it. The
+/// next ones reach twice as far each.
 const AROUND: usize = 8;
 
-/// Returns a small part of `operations` that has no order. Searches near the time `at` first. If it finds nothing there, it
-/// reduces the whole history, but only if the `verdict` of its search is that it has no order.
+/// Returns a small part of `operations` that has no order. Searches near the time `at` first. If it finds
+/// nothing there, it reduces the whole history, but only if the `verdict` of its search is that it has no
+/// order.
 pub(super) fn shrink<'a>(operations: &[&'a Operation], at: u64, verdict: Verdict) -> Option<Part<'a>> {
     let mut shrinker = Shrinker { effort: EFFORT, stored_again: stored_again(operations) };
     let mut whole: Vec<Piece<'a>> = operations.iter().map(|operation| Piece::whole(operation)).collect();
@@ -107,8 +109,8 @@ impl<'a> Piece<'a> {
 struct Shrinker<'a> {
     /// The rest of [`EFFORT`].
     effort: u64,
-    /// The values that several operations store. There should be none. Any other value that a part of the history stores was
-    /// not there before that part.
+    /// The values that several operations store. There should be none. Any other value that a part of the
+    /// history stores was not there before that part.
     stored_again: BTreeSet<&'a str>,
 }
 
@@ -143,8 +145,8 @@ impl<'a> Shrinker<'a> {
         }
     }
 
-    /// Finds an operation that read a value before it was stored. Returns it, and the operation that stored the value later, if
-    /// there is one. Returns nothing if there is no such operation.
+    /// Finds an operation that read a value before it was stored. Returns it, and the operation that stored
+    /// the value later, if there is one. Returns nothing if there is no such operation.
     fn seen_before_it_was_stored(&mut self, pieces: &[Piece<'a>]) -> Vec<&'a Operation> {
         let first_stored = first_stored(pieces);
         for piece in pieces {
@@ -216,8 +218,8 @@ impl<'a> Shrinker<'a> {
         (last(enough), true)
     }
 
-    /// Adds the operations that stored the values which `pieces` read before. Returns the result if it has no order even for a
-    /// key that was absent at first: this is easier to understand.
+    /// Adds the operations that stored the values which `pieces` read before. Returns the result if it has no
+    /// order even for a key that was absent at first: this is easier to understand.
     fn with_sources(&mut self, pieces: &[Piece<'a>], whole: &[Piece<'a>]) -> Option<Vec<Piece<'a>>> {
         let (stored_here, stored) = (first_stored(pieces), first_stored(whole));
         let mut all = pieces.to_vec();
@@ -234,7 +236,8 @@ impl<'a> Shrinker<'a> {
         (!absence_is_seen && self.has_no_order(&all, false)).then_some(all)
     }
 
-    /// Leaves out operations as long as the rest has no order: first half of them at once, at last one by one.
+    /// Leaves out operations as long as the rest has no order: first half of them at once, at last one by
+    /// one.
     fn fewest(&mut self, mut pieces: Vec<Piece<'a>>, anything_before: bool) -> Vec<Piece<'a>> {
         let mut size = pieces.len().div_ceil(2);
         loop {

@@ -13,16 +13,16 @@ pub struct Violation {
     pub key: String,
     /// The operations, in the order of their calls. They are few, and mostly each of them is needed.
     pub operations: Vec<Operation>,
-    /// Whether they have no order whatever value the key had before them. Otherwise they have none because the key was
-    /// absent.
+    /// Whether they have no order whatever value the key had before them. Otherwise they have none because
+    /// the key was absent.
     pub anything_before: bool,
     /// The number of all operations on the key.
     pub of: usize,
 }
 
 impl Violation {
-    /// Finds a violation near the instant `at` among the operations on `key`. `verdict` is that of the search over all of
-    /// them. Returns `None` if that search was given up and no violation is found either.
+    /// Finds a violation near the instant `at` among the operations on `key`. `verdict` is that of the search
+    /// over all of them. Returns `None` if that search was given up and no violation is found either.
     pub(super) fn find(key: &str, operations: &[&Operation], at: u64, verdict: Verdict) -> Option<Self> {
         let Part { operations: few, anything_before } = shrink(operations, at, verdict)?;
         let few = few.into_iter().cloned().collect();

@@ -1,7 +1,7 @@
 //! Shows how the output of a scenario differs from its file.
 
-/// Returns the lines around the first difference, and all later lines that differ. Lines of the file begin with `-`, lines of
-/// the output with `+`. `None`: both are equal.
+/// Returns the lines around the first difference, and all later lines that differ. Lines of the file begin
+/// with `-`, lines of the output with `+`. `None`: both are equal.
 pub fn difference(said: &str, happened: &str) -> Option<String> {
     if said == happened {
         return None;

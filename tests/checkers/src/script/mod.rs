@@ -1,12 +1,12 @@
 //! Scenarios: text files with commands for a simulated cluster, a [`World`], and what these commands print.
 //!
-//! The first line of a scenario is its title. Lines that begin with `> ` are commands. The lines after a command that are
-//! indented by two spaces are its output. Everything else is text for the reader. The test carries out the commands and
-//! compares their output with the file. After every command, it checks the invariants
-//! ([`Invariant`](crate::world::Invariant)). If one is broken, the scenario fails.
+//! The first line of a scenario is its title. Lines that begin with `> ` are commands. The lines after a
+//! command that are indented by two spaces are its output. Everything else is text for the reader. The test
+//! carries out the commands and compares their output with the file. After every command, it checks the
+//! invariants ([`Invariant`](crate::world::Invariant)). If one is broken, the scenario fails.
 //!
-//! If the environment variable `SCENARIOS_WRITE` is `1`, the test writes the output into the files instead of comparing it.
-//! Then review the difference.
+//! If the environment variable `SCENARIOS_WRITE` is `1`, the test writes the output into the files instead of
+//! comparing it. Then review the difference.
 //!
 //! # Commands
 //!
@@ -46,10 +46,10 @@
 //! | `messages` | prints the messages under way |
 //! | `tally [MESSAGES]` | prints how many messages of which kind arrived since the last tally |
 //!
-//! A CHANGE is `add 4` (adds learners; with `add 4 promote`, the leader later makes them voters), `voters 1 2 4` (exactly these),
-//! `promote 4`, `demote 2`, `remove 2`, `nodes 1 2 3` (exactly these) or `move 2 host-9`. A CONDITION is
-//! `membership T1-N1-3`, `last T1-N1-3` or `leader T1-N1`. With `member 1 force CHANGE`, the leader does not ask the voters
-//! first whether they answer.
+//! A CHANGE is `add 4` (adds learners; with `add 4 promote`, the leader later makes them voters),
+//! `voters 1 2 4` (exactly these), `promote 4`, `demote 2`, `remove 2`, `nodes 1 2 3` (exactly these) or
+//! `move 2 host-9`. A CONDITION is `membership T1-N1-3`, `last T1-N1-3` or `leader T1-N1`. With
+//! `member 1 force CHANGE`, the leader does not ask the voters first whether they answer.
 //!
 //! MESSAGES selects messages by words. All of them must match: a link `1->2`, `1->` or `->2`, a kind
 //! ([`KINDS`](crate::world::KINDS)), and `#2` for the second of those that match.

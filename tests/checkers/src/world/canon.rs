@@ -30,8 +30,8 @@ pub struct Live {
 }
 
 impl World {
-    /// The messages whose arrival can still change something, sorted. If `ordered`, the messages of a link are in the
-    /// order in which they were sent, but for those that were overtaken.
+    /// The messages whose arrival can still change something, sorted. If `ordered`, the messages of a link
+    /// are in the order in which they were sent, but for those that were overtaken.
     pub fn live_messages(&self, ordered: bool) -> Vec<Live> {
         let live = self.messages().iter().filter(|envelope| !self.is_spent(envelope));
         let mut live: Vec<(Live, u64)> = live
@@ -54,11 +54,12 @@ impl World {
 
     /// Whether the arrival of this message can change nothing, neither now nor later. This is true for:
     ///
-    /// - A reply to a replication task that no longer waits for it. Its session and number are never used again.
-    /// - A request of a task that would ignore the reply, if the receiver has a greater vote *on its disk* and so refuses
-    ///   it.
-    /// - A reply to a vote request, if the candidate's disk shows that the campaign is over, and the reply has no newer
-    ///   term.
+    /// - A reply to a replication task that no longer waits for it. Its session and number are never used
+    ///   again.
+    /// - A request of a task that would ignore the reply, if the receiver has a greater vote *on its disk*
+    ///   and so refuses it.
+    /// - A reply to a vote request, if the candidate's disk shows that the campaign is over, and the reply
+    ///   has no newer term.
     /// - An order to campaign that the receiver refuses because of the vote on its disk.
     /// - An answer that nobody waits for.
     pub fn is_spent(&self, envelope: &Envelope) -> bool {

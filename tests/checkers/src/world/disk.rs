@@ -1,5 +1,5 @@
-//! The log store of a node. A write becomes durable only when the world says so. A crash keeps any number of the oldest
-//! writes that are not durable yet.
+//! The log store of a node. A write becomes durable only when the world says so. A crash keeps any number of
+//! the oldest writes that are not durable yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -114,8 +114,8 @@ impl Disk {
         Self { submitted: image.clone(), durable: image, ..Self::default() }
     }
 
-    /// The writes that are not durable yet. They are numbered from the last one back, because the number of earlier
-    /// writes must not count in a comparison.
+    /// The writes that are not durable yet. They are numbered from the last one back, because the number of
+    /// earlier writes must not count in a comparison.
     fn numbered(&self) -> impl Iterator<Item = (u64, &Write)> {
         self.pending.iter().map(|(io, write)| (self.io - io, write))
     }

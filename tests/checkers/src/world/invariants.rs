@@ -131,7 +131,8 @@ impl Hash for Reached {
 pub struct History {
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// For each voter and term, the candidate that it voted for. Kept while the voter's disk might let it vote again.
+    /// For each voter and term, the candidate that it voted for. Kept while the voter's disk might let it
+    /// vote again.
     grants: BTreeMap<(u64, u64), u64>,
     /// All entries that were ever known to be committed.
     committed: Vec<LogId<u64>>,
@@ -162,7 +163,8 @@ impl History {
         self.reached.0 |= 1 << goal as u8;
     }
 
-    /// The goals that were reached since the beginning, or since the last [`hush`](super::World::hush), one bit each.
+    /// The goals that were reached since the beginning, or since the last [`hush`](super::World::hush), one
+    /// bit each.
     pub fn reached(&self) -> u8 {
         self.reached.0
     }
@@ -367,7 +369,8 @@ impl History {
         }
         self.reach(Goal::Elected);
         let begin = engine.purged().index().unwrap_or(0) as usize;
-        // A node may win an election of a term that is over already. It may lack what was committed since (paper, 5.4.3).
+        // A node may win an election of a term that is over already. It may lack what was committed since
+        // (paper, 5.4.3).
         let before = self.committed.iter().zip(&self.committed_in).skip(begin).filter(|(_, by)| **by < term);
         let lacking = before.map(|(id, _)| *id).find(|id| engine.log_id_at(id.index) != Some(*id));
         self.hold(Invariant::LeaderCompleteness, lacking.is_none(), || {
@@ -375,8 +378,8 @@ impl History {
         });
     }
 
-    /// All nodes commit the same entries. An entry must be durable on a quorum when a node first knows that it is
-    /// committed.
+    /// All nodes commit the same entries. An entry must be durable on a quorum when a node first knows that
+    /// it is committed.
     fn look_at_committed(&mut self, nodes: &BTreeMap<u64, Arc<Node>>, node: &Node) {
         let Some(engine) = node.engine() else { return };
         let end = engine.committed().next_index();

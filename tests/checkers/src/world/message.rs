@@ -20,8 +20,8 @@ pub struct Stamp {
     pub(super) session: u64,
     /// Counts the append streams of the session. Calls do not use it.
     pub(super) stream: u64,
-    /// The number of the message on its stream, or of the call. A reply to a message that arrived out of order has the
-    /// number 0, which matches nothing.
+    /// The number of the message on its stream, or of the call. A reply to a message that arrived out of
+    /// order has the number 0, which matches nothing.
     pub(super) number: u64,
 }
 

@@ -1,14 +1,15 @@
-//! A world: some real engines with their real `Progress` values, each with a store, a state machine and a clock, and the
-//! messages under way between them. There is no I/O: nothing happens without a [`Step`], and no step waits for anything.
+//! A world: some real engines with their real `Progress` values, each with a store, a state machine and a
+//! clock, and the messages under way between them. There is no I/O: nothing happens without a [`Step`], and
+//! no step waits for anything.
 //!
-//! Scripts drive a world command by command ([`crate::script`]), and a search drives it through all possible steps. When
-//! two worlds are compared, clocks and deadlines do not count, because any deadline may expire at any time
-//! ([`Step::Fire`]).
+//! Scripts drive a world command by command ([`crate::script`]), and a search drives it through all possible
+//! steps. When two worlds are compared, clocks and deadlines do not count, because any deadline may expire at
+//! any time ([`Step::Fire`]).
 //!
 //! # Layout
 //!
-//! - [`Node`]: an engine, and what carries out its commands. [`Task`]: replicates to one follower. [`Disk`]: the log
-//!   store.
+//! - [`Node`]: an engine, and what carries out its commands. [`Task`]: replicates to one follower. [`Disk`]:
+//!   the log store.
 //! - [`Message`], [`Envelope`]: the messages under way. [`Entry`]: the log entries.
 //! - [`History`], [`Invariant`]: the rules that are checked after every step.
 
@@ -75,7 +76,8 @@ fn store(id: u64, count: u64) -> StoreId {
 }
 
 impl World {
-    /// Creates a cluster. All `voters` have the initial membership on their disks, and there is no leader yet.
+    /// Creates a cluster. All `voters` have the initial membership on their disks, and there is no leader
+    /// yet.
     pub fn formed(voters: &[u64], settings: Settings) -> Self {
         let mut world = Self {
             settings,
@@ -126,7 +128,8 @@ impl World {
         &self.history
     }
 
-    /// Notes that a step has panicked, which means that an assertion of the engine or of this world has failed.
+    /// Notes that a step has panicked, which means that an assertion of the engine or of this world has
+    /// failed.
     pub fn panicked(&mut self, detail: String) {
         Arc::make_mut(&mut self.history).panicked(detail);
     }
@@ -147,8 +150,8 @@ impl World {
         self.settle(id);
     }
 
-    /// Gives a member of a formed cluster a log with entries of these terms after the initial membership, and restarts
-    /// it. Its vote is that of the last entry, or for the leader of `term`.
+    /// Gives a member of a formed cluster a log with entries of these terms after the initial membership, and
+    /// restarts it. Its vote is that of the last entry, or for the leader of `term`.
     pub fn plant(&mut self, id: u64, terms: &[u64], term: Option<u64>) {
         let voters: Vec<u64> = self.nodes.keys().copied().collect();
         let leader = |term: u64| voters[(term as usize - 1) % voters.len()];
@@ -191,8 +194,8 @@ impl World {
         open(&mut self.nodes, id)
     }
 
-    /// Delivers message `at` of [`messages`](Self::messages), and returns it. If its receiver does not run, the message
-    /// is lost.
+    /// Delivers message `at` of [`messages`](Self::messages), and returns it. If its receiver does not run,
+    /// the message is lost.
     ///
     /// # Panics
     /// If there is no such message.
@@ -227,7 +230,8 @@ impl World {
         Arc::clone(&self.network[at])
     }
 
-    /// Completes the `count` oldest writes of a node, or all if there are fewer. Returns whether there was one.
+    /// Completes the `count` oldest writes of a node, or all if there are fewer. Returns whether there was
+    /// one.
     pub fn flush(&mut self, id: u64, count: usize) -> bool {
         let Some(pending) = self.nodes.get(&id).filter(|node| node.engine().is_some()) else { return false };
         let count = count.min(pending.disk.pending().len());
@@ -261,7 +265,8 @@ impl World {
         true
     }
 
-    /// Like [`fire`](Self::fire), but for the next deadline of the engine. The replication tasks do not notice theirs.
+    /// Like [`fire`](Self::fire), but for the next deadline of the engine. The replication tasks do not
+    /// notice theirs.
     pub fn due(&mut self, id: u64) -> bool {
         let Some(node) = self.running(id) else { return false };
         let Some(deadline) = node.engine().and_then(|engine| engine.next_deadline()) else { return false };
@@ -271,7 +276,8 @@ impl World {
         true
     }
 
-    /// Advances the clock of a node that does nothing meanwhile, like a suspended machine. It notices no deadline yet.
+    /// Advances the clock of a node that does nothing meanwhile, like a suspended machine. It notices no
+    /// deadline yet.
     pub fn sleep(&mut self, id: u64, time: Duration) {
         if let Some(node) = self.running(id) {
             node.now = node.now + time;
@@ -400,8 +406,8 @@ impl World {
         }
     }
 
-    /// Asks a node to change the membership, if the preconditions hold. With `force`, voters are not asked first whether
-    /// they answer.
+    /// Asks a node to change the membership, if the preconditions hold. With `force`, voters are not asked
+    /// first whether they answer.
     pub fn change(
         &mut self,
         id: u64,

@@ -1,5 +1,5 @@
-//! A node of a [`World`](super::World): an engine, and all that it needs. `arrivals` handles messages from others,
-//! `execute` the commands of the engine, `machine` the work of the state machine.
+//! A node of a [`World`](super::World): an engine, and all that it needs. `arrivals` handles messages from
+//! others, `execute` the commands of the engine, `machine` the work of the state machine.
 
 mod arrivals;
 mod execute;
@@ -189,7 +189,8 @@ impl Node {
         *self.fingerprint.get_or_init(|| fingerprint(self))
     }
 
-    /// The memberships that may have decided the last step: the one in force, and the one before if it has changed.
+    /// The memberships that may have decided the last step: the one in force, and the one before if it has
+    /// changed.
     pub(super) fn decided_by(&self) -> impl Iterator<Item = &Members> {
         let running = self.running.iter();
         running.flat_map(|running| [Some(&*running.in_force), running.was_in_force.as_deref()]).flatten()
@@ -304,7 +305,8 @@ impl Node {
     }
 
     fn caller(&mut self, caller: Caller) -> u64 {
-        // Use the smallest free number. Otherwise the number of earlier calls would count when worlds are compared.
+        // Use the smallest free number. Otherwise the number of earlier calls would count when worlds are
+        // compared.
         let callers = &mut self.running().callers;
         let token = (1..).find(|token| !callers.contains_key(token)).expect("there are enough numbers");
         callers.insert(token, caller);

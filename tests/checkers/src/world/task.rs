@@ -1,8 +1,8 @@
-//! The leader's replication task for one follower. It uses the engine's real [`Sender`], a log in memory, and messages
-//! that whoever drives the world delivers.
+//! The leader's replication task for one follower. It uses the engine's real [`Sender`], a log in memory, and
+//! messages that whoever drives the world delivers.
 //!
-//! What `line_rate_loop` does with streams and futures, this task does with numbers: it finds the message to which a
-//! reply belongs, and notices replies that arrive out of order.
+//! What `line_rate_loop` does with streams and futures, this task does with numbers: it finds the message to
+//! which a reply belongs, and notices replies that arrive out of order.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};

@@ -4,8 +4,8 @@ use std::hash::{Hash, Hasher};
 
 use openraft_engine::Timestamp;
 
-/// A time that equals every other time. Two worlds that differ only in their times count as equal, because any deadline
-/// may expire at any time.
+/// A time that equals every other time. Two worlds that differ only in their times count as equal, because
+/// any deadline may expire at any time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct At(pub(super) Timestamp);
 

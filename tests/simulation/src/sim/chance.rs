@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// A random number generator that all parts of a run share. One thread runs them all, so the order of their draws is
-/// always the same.
+/// A random number generator that all parts of a run share. One thread runs them all, so the order of their
+/// draws is always the same.
 #[derive(Clone)]
 pub(super) struct Chance(Arc<Mutex<SmallRng>>);
 

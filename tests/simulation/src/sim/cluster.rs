@@ -1,4 +1,5 @@
-//! The nodes of one run: they start, crash, pause, lose their disks, and restart with what their disks have kept.
+//! The nodes of one run: they start, crash, pause, lose their disks, and restart with what their disks have
+//! kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,8 +25,8 @@ use super::subject::Subject;
 use super::tasks::{Process, start};
 use crate::survival::survives;
 
-/// A node that must get a snapshot of another member may wait so long for it, in virtual time. Then its start is ended, and
-/// it is started again later.
+/// A node that must get a snapshot of another member may wait so long for it, in virtual time. Then its start
+/// is ended, and it is started again later.
 const LONGEST_START: Duration = Duration::from_secs(5);
 
 /// The handle of a running node, with its state, for clients.
@@ -156,8 +157,9 @@ impl<S: Subject> Cluster<S> {
         self.destroyed.iter().copied().chain(rotten.map(|(id, node)| replica(*id, node.wipes))).collect()
     }
 
-    /// The membership in force on each node, running or not. Nodes that never run again or no longer take part are left
-    /// out: the last membership that they know may come from a deposed leader, and no leader will ever correct it.
+    /// The membership in force on each node, running or not. Nodes that never run again or no longer take
+    /// part are left out: the last membership that they know may come from a deposed leader, and no leader
+    /// will ever correct it.
     pub(super) fn memberships(&mut self) -> Vec<Stated> {
         for (id, node) in &mut self.nodes {
             if node.life.is_some() {
@@ -185,10 +187,11 @@ impl<S: Subject> Cluster<S> {
 
     /// Whether the cluster may lose the store of this node.
     ///
-    /// The library promises that no committed entry is lost while each voter set loses less than a majority of its
-    /// stores: the next leader needs the votes of the others, and one of those has the entry. So a store may be lost if
-    /// all lost stores together are a minority of each voter set. This must hold for each membership that is in force on
-    /// any node, and for those that follow from it when learners are promoted. No membership change may be under way.
+    /// The library promises that no committed entry is lost while each voter set loses less than a majority
+    /// of its stores: the next leader needs the votes of the others, and one of those has the entry. So a
+    /// store may be lost if all lost stores together are a minority of each voter set. This must hold for
+    /// each membership that is in force on any node, and for those that follow from it when learners are
+    /// promoted. No membership change may be under way.
     pub(super) fn may_destroy(&mut self, id: u64) -> bool {
         let open = self.observer.invariants(|invariants| invariants.change_is_open());
         if open || self.changing.load(Ordering::Relaxed) > 0 {
@@ -230,8 +233,8 @@ impl<S: Subject> Cluster<S> {
         (1..=self.settings.nodes).map(|id| (id, (first(id), BasicNode::new(format!("n{id}"))))).collect()
     }
 
-    /// Starts a node with its present disk, and forms the cluster if the disk is empty. If the disk cannot be read, the
-    /// node does not start.
+    /// Starts a node with its present disk, and forms the cluster if the disk is empty. If the disk cannot be
+    /// read, the node does not start.
     pub(super) async fn start(&mut self, id: u64) {
         let replica = self.replica(id);
         let process = Process::new(
@@ -383,7 +386,8 @@ async fn start_group<C: RaftTypeConfig>(
     heartbeats_per_second: u32,
 ) -> Result<Raft<C>, StartError<C>> {
     let budget = SharedBudget::new(parts.config.memory_budget_bytes);
-    // There is one ticket for all campaigns of the node. If the core ever lost it, the node could not lead again.
+    // There is one ticket for all campaigns of the node. If the core ever lost it, the node could not lead
+    // again.
     let sleepers = Sleepers::with_limits(parts.env.clone(), 1, heartbeats_per_second);
     Raft::start_group(parts, &budget, &sleepers).await
 }

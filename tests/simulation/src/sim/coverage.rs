@@ -1,4 +1,5 @@
-//! Counts each fault and each path of the protocol, to notice simulations that no longer test what they should.
+//! Counts each fault and each path of the protocol, to notice simulations that no longer test what they
+//! should.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -116,8 +117,8 @@ impl Coverage {
         self.0[reached as usize]
     }
 
-    /// What happened too rarely in `steps` steps, each with its count and the least count. Empty if there were too few
-    /// steps to judge.
+    /// What happened too rarely in `steps` steps, each with its count and the least count. Empty if there
+    /// were too few steps to judge.
     pub fn lacking(&self, steps: u64) -> Vec<(Reached, u64, u64)> {
         let needed = |minimum: u64| minimum.saturating_mul(steps) / 2_000_000;
         let all = ALL.iter().map(|(reached, _, minimum)| (*reached, self.of(*reached), needed(*minimum)));

@@ -1,5 +1,5 @@
-//! A simulated disk. Writes complete some time after they were submitted. They can stall or fail, records can be damaged
-//! and repaired, and a crash keeps only the oldest unflushed writes.
+//! A simulated disk. Writes complete some time after they were submitted. They can stall or fail, records can
+//! be damaged and repaired, and a crash keeps only the oldest unflushed writes.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -131,7 +131,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         };
         let mut unflushed = unflushed.into_iter();
         let mut survived: Vec<Write> = unflushed.by_ref().take(kept).collect();
-        // Part of the next record may have reached the disk. When a store is opened, it drops what is incomplete.
+        // Part of the next record may have reached the disk. When a store is opened, it drops what is
+        // incomplete.
         let mut whole = 0;
         if let Some(Write::Append(mut entries)) = unflushed.next() {
             whole = self.chance.draw(|rng| rng.random_range(0..entries.len()));
@@ -159,7 +160,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         self.log.fail("input/output error");
     }
 
-    /// Leaves no free space for this long. The next write fails, and all later ones until the store is opened again.
+    /// Leaves no free space for this long. The next write fails, and all later ones until the store is opened
+    /// again.
     pub(super) fn fill(&self, duration: Duration) {
         self.observer.expect_failure(self.replica);
         self.lock().full_until = Some(virtual_now() + duration);
@@ -245,7 +247,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         self.lock().damaged_snapshot = Some(end);
     }
 
-    /// Notes that the state machine has a new snapshot with the entries before index `end`. It replaces no snapshot with more.
+    /// Notes that the state machine has a new snapshot with the entries before index `end`. It replaces no
+    /// snapshot with more.
     pub(super) fn has_snapshot(&self, end: u64) {
         let mut state = self.lock();
         state.damaged_snapshot = state.damaged_snapshot.filter(|damaged| *damaged > end);
@@ -334,7 +337,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftLogStorage<C> for Si
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
-        // Each store that loses something here reports it itself. So a mark from the engine would put a sound node out of service.
+        // Each store that loses something here reports it itself. So a mark from the engine would put a sound
+        // node out of service.
         if vote.is_set_back() || vote.is_contradicted() {
             self.disk.observer.fail(format!("{} has a sound log, and saves {vote:?}", self.disk.replica));
         }

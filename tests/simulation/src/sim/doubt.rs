@@ -1,5 +1,5 @@
-//! Asks each deposed leader for a read. It must not serve one from the moment on in which another node leads. The clients
-//! ask a deposed leader too rarely to test this.
+//! Asks each deposed leader for a read. It must not serve one from the moment on in which another node leads.
+//! The clients ask a deposed leader too rarely to test this.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use super::tasks::start;
 /// How long a deposed leader may take to answer.
 const PATIENCE: Duration = Duration::from_millis(50);
 
-/// Whenever a new leader is elected, asks all leaders of earlier terms for a lease read. Never ends. Use this only if the
-/// clocks keep the configured bound.
+/// Whenever a new leader is elected, asks all leaders of earlier terms for a lease read. Never ends. Use this
+/// only if the clocks keep the configured bound.
 pub(super) async fn doubt_the_deposed<S: Subject>(doors: Doors<S>, observer: Observer) {
     loop {
         observer.next_election().await;

@@ -13,8 +13,8 @@ use super::settings::Drift;
 use super::subject::Subject;
 use super::trace::Event;
 
-/// How long the cluster has no faults before its leader is cut off. This is enough for an election, and for followers to
-/// catch up.
+/// How long the cluster has no faults before its leader is cut off. This is enough for an election, and for
+/// followers to catch up.
 const CALM: Duration = Duration::from_millis(1_000);
 
 impl<S: Subject> Cluster<S> {
@@ -161,8 +161,8 @@ impl<S: Subject> Cluster<S> {
         true
     }
 
-    /// Damages a record on each member, of another entry each time, and restarts all of them. So each damaged entry is
-    /// whole on all other members.
+    /// Damages a record on each member, of another entry each time, and restarts all of them. So each damaged
+    /// entry is whole on all other members.
     async fn rot_everywhere(&mut self) -> bool {
         let Some(newest) = self.newest_membership() else { return false };
         let members = newest.membership.nodes();
@@ -205,8 +205,8 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Restores all links and waits. Then it cuts off the leader: first from the voters that it does not need for a quorum,
-    /// and later from all others.
+    /// Restores all links and waits. Then it cuts off the leader: first from the voters that it does not need
+    /// for a quorum, and later from all others.
     async fn forsake(&mut self, later: Duration, restart: bool) -> bool {
         self.network.heal(0);
         sleep(CALM).await;

@@ -1,7 +1,8 @@
 //! The invariants of the protocol (paper, figure 3). They are checked after every step.
 //!
-//! They are told of each write to a log, when it is submitted and when it is durable; of each message, when it is sent;
-//! of each applied entry; and of the metrics of a node, once a turn. Each check looks only at what has changed.
+//! They are told of each write to a log, when it is submitted and when it is durable; of each message, when
+//! it is sent; of each applied entry; and of the metrics of a node, once a turn. Each check looks only at
+//! what has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +42,8 @@ pub(super) struct Seen {
 struct Store {
     submitted: Image,
     durable: Image,
-    /// What was durable before the store, which is set back, dropped a log that ended before its snapshot. A leader may still
-    /// count what it had acknowledged.
+    /// What was durable before the store, which is set back, dropped a log that ended before its snapshot. A
+    /// leader may still count what it had acknowledged.
     dropped: Option<Image>,
     snapshot: Option<LogId<u64>>,
     /// The last known state of its node, since the node started.
@@ -51,8 +52,8 @@ struct Store {
     promised: bool,
     /// The index of the next entry that the state machine must apply.
     applies_next: u64,
-    /// The most bytes of entries that it was sent in one message. A node that holds nothing accepts a message of any
-    /// size.
+    /// The most bytes of entries that it was sent in one message. A node that holds nothing accepts a message
+    /// of any size.
     offered: u64,
 }
 
@@ -87,7 +88,8 @@ pub(super) struct Invariants {
     pub(super) elected: Arc<Notify>,
     /// The stores whose vote is lost.
     without_vote: BTreeSet<Replica<u64>>,
-    /// The stores that have lost what they had acknowledged. Their images keep it, because leaders have counted it.
+    /// The stores that have lost what they had acknowledged. Their images keep it, because leaders have
+    /// counted it.
     set_back: BTreeSet<Replica<u64>>,
     /// For each store and term, the candidate that it has voted for.
     grants: BTreeMap<(Replica<u64>, u64), u64>,
@@ -216,15 +218,15 @@ impl Invariants {
             // Its log is shorter than its image, and may end before its snapshot.
             Write::Truncate(_) if self.set_back.contains(&replica) => {}
             Write::Truncate(since) => {
-                // Entries that a snapshot covers may be removed. If the log does not have the snapshot's last entry, all
-                // of it is.
+                // Entries that a snapshot covers may be removed. If the log does not have the snapshot's last
+                // entry, all of it is.
                 let first = (*since).max(store.snapshot.next_index());
                 let lost = store.submitted.at(first).map(|entry| entry.log_id);
                 if first == *since {
                     self.coverage.count(Reached::ConflictRepaired);
                 }
-                // A late message from the leader of an earlier term may still truncate entries that were committed since.
-                // Then this node was not part of the quorum that committed them.
+                // A late message from the leader of an earlier term may still truncate entries that were
+                // committed since. Then this node was not part of the quorum that committed them.
                 let term = store.submitted.vote.term;
                 let known =
                     self.committed.get(first as usize).filter(|(_, by)| *by <= term).map(|(id, _)| *id);
@@ -282,8 +284,8 @@ impl Invariants {
         store.offered = store.offered.max(bytes);
     }
 
-    /// Notes that the state machine of a node has the state after this entry, because the node has started or has
-    /// installed a snapshot.
+    /// Notes that the state machine of a node has the state after this entry, because the node has started or
+    /// has installed a snapshot.
     pub(super) fn stands_at(&mut self, replica: Replica<u64>, applied: Option<LogId<u64>>) {
         self.store(replica).applies_next = applied.next_index();
     }
@@ -464,8 +466,8 @@ impl Invariants {
         }
     }
 
-    /// All nodes commit the same entries. An entry must be durable on a quorum when a node first knows that it is
-    /// committed.
+    /// All nodes commit the same entries. An entry must be durable on a quorum when a node first knows that
+    /// it is committed.
     fn look_at_committed(&mut self, replica: Replica<u64>, before: Option<&Seen>, now: &Seen) {
         let Some(last) = now.committed else { return };
         if let Some((first, _)) = self.committed.get(last.index as usize) {
@@ -528,15 +530,16 @@ impl Invariants {
         }
     }
 
-    /// Leader completeness: the log of a new leader has all entries that are known to have been committed in an earlier
-    /// term.
+    /// Leader completeness: the log of a new leader has all entries that are known to have been committed in
+    /// an earlier term.
     fn look_at_leader(&mut self, replica: Replica<u64>, before: Option<&Seen>, now: &Seen) {
         self.leads(now.vote);
         if before.is_some_and(|before| before.state == ServerState::Leader && before.vote == now.vote) {
             return;
         }
         let (store, term) = (&self.stores[&replica], now.vote.term);
-        // A node may win an election of a term that is over already. It may lack what was committed since (paper, 5.4.3).
+        // A node may win an election of a term that is over already. It may lack what was committed since
+        // (paper, 5.4.3).
         let known = self.committed.iter().filter(|(_, by)| *by < term);
         let lacking = known.map(|(id, _)| *id).find(|id| !store.is_accepted(*id));
         self.require(lacking.is_none(), || {
@@ -595,8 +598,8 @@ impl Invariants {
         });
     }
 
-    /// Checks a read. `committed` is the number of entries that were known to be committed when the read began. `upto` is
-    /// the last entry that the state machine must have applied before it answers.
+    /// Checks a read. `committed` is the number of entries that were known to be committed when the read
+    /// began. `upto` is the last entry that the state machine must have applied before it answers.
     pub(super) fn reads(&mut self, committed: u64, upto: LogId<u64>) {
         self.require(upto.index + 1 >= committed, || {
             format!("a read sees the log up to {upto}, and began when {committed} entries were committed")

@@ -94,8 +94,8 @@ impl MemApp<Types> for Keys {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Kv;
 
-/// Simulates one cluster of [`Kv`], as [`run`](super::run) does. This function is not generic, so that the simulator is
-/// compiled here once, and not again in every program that calls it.
+/// Simulates one cluster of [`Kv`], as [`run`](super::run) does. This function is not generic, so that the
+/// simulator is compiled here once, and not again in every program that calls it.
 ///
 /// # Errors
 /// The first violation.

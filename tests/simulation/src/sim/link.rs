@@ -1,5 +1,5 @@
-//! What one node sends to another: calls, streams of appends, and snapshots. A message that was sent arrives even if its
-//! sender has stopped since.
+//! What one node sends to another: calls, streams of appends, and snapshots. A message that was sent arrives
+//! even if its sender has stopped since.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -75,7 +75,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Link<C> {
         self.env.timeout(within, exchange).await.unwrap_or(Err(timeout))
     }
 
-    /// Like [`call`](Self::call), for requests with large answers. They arrive at most once, and no invariant is about them.
+    /// Like [`call`](Self::call), for requests with large answers. They arrive at most once, and no invariant
+    /// is about them.
     async fn ask<T>(
         &self,
         within: Duration,
@@ -98,7 +99,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Link<C> {
         self.timeout(within, exchange).await
     }
 
-    /// Sends a call and waits for its answer. If the call or the answer is lost, the caller waits until the timeout.
+    /// Sends a call and waits for its answer. If the call or the answer is lost, the caller waits until the
+    /// timeout.
     async fn call<T>(&self, message: Message, within: Duration, call: Call<C, T>) -> Result<T, NetworkError>
     where
         T: Into<Message> + Copy + Send + 'static,
@@ -168,8 +170,9 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Link<C> {
         });
     }
 
-    /// Waits until the transfer of a snapshot to `server` can continue after a break, with the same content and the same
-    /// sink. This fails if the receiver has restarted meanwhile, or after [`MAX_RECONNECTS`] attempts.
+    /// Waits until the transfer of a snapshot to `server` can continue after a break, with the same content
+    /// and the same sink. This fails if the receiver has restarted meanwhile, or after [`MAX_RECONNECTS`]
+    /// attempts.
     async fn resume(&self, server: &Arc<dyn RaftServer<C>>) -> Result<(), NetworkError> {
         let (network, from, to) = (&self.network, self.from, self.to);
         for _ in 0..MAX_RECONNECTS {
@@ -332,8 +335,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftNetwork<C> for Link<
     }
 }
 
-/// Delivers the messages of a stream in order, even if their sender has stopped. When the stream breaks, the message that
-/// is under way is lost, with all later ones.
+/// Delivers the messages of a stream in order, even if their sender has stopped. When the stream breaks, the
+/// message that is under way is lost, with all later ones.
 async fn pump<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>>(
     link: Link<C>,
     mut queue: mpsc::UnboundedReceiver<(Instant, AppendEntriesRequest<C>)>,

@@ -1,5 +1,5 @@
-//! The end of a run. First only a quorum is healed, and must serve the clients. Then everything is healed, and all nodes
-//! must agree.
+//! The end of a run. First only a quorum is healed, and must serve the clients. Then everything is healed,
+//! and all nodes must agree.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,9 +14,9 @@ use super::coverage::Reached;
 use super::subject::Subject;
 use super::workload::Clients;
 
-/// The time, in virtual time, in which a healed quorum must serve every client and bring its reachable members up to
-/// date, and in which all nodes of a healed cluster must agree. It is enough for several elections and for a snapshot
-/// transfer that fails once.
+/// The time, in virtual time, in which a healed quorum must serve every client and bring its reachable
+/// members up to date, and in which all nodes of a healed cluster must agree. It is enough for several
+/// elections and for a snapshot transfer that fails once.
 const BOUND: Duration = Duration::from_secs(60);
 
 /// How often this is checked.
@@ -36,8 +36,8 @@ struct VoterSet {
 }
 
 impl VoterSet {
-    /// Whether these nodes are a quorum of the set. They must be one even if exactly those learners are promoted that are
-    /// not among them: a leader may promote learners just before they are cut off.
+    /// Whether these nodes are a quorum of the set. They must be one even if exactly those learners are
+    /// promoted that are not among them: a leader may promote learners just before they are cut off.
     fn has_quorum_in(&self, drawn: &[u64]) -> bool {
         let able = self.able.iter().filter(|id| drawn.contains(id)).count();
         let joining = self.joining.iter().filter(|id| !drawn.contains(id)).count();
@@ -46,8 +46,9 @@ impl VoterSet {
 }
 
 impl<S: Subject> Cluster<S> {
-    /// Draws nodes that contain a quorum of every voter set that may be in force. Nodes with damaged records are left out
-    /// if there is a quorum without them. If there is none, all nodes are drawn, because they must repair each other.
+    /// Draws nodes that contain a quorum of every voter set that may be in force. Nodes with damaged records
+    /// are left out if there is a quorum without them. If there is none, all nodes are drawn, because they
+    /// must repair each other.
     fn draw_quorum(&mut self) -> Vec<u64> {
         let (impaired, lost) = (self.impaired(), self.destroyed().clone());
         self.draw_quorum_without(&impaired, false)
@@ -116,7 +117,8 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Whether all members among these nodes have applied the entry at `upto`, and no membership change is under way.
+    /// Whether all members among these nodes have applied the entry at `upto`, and no membership change is
+    /// under way.
     fn up_to_date(&self, nodes: &[u64], upto: u64) -> bool {
         // The leader of the latest term may be a node that was not healed, but still works.
         let leader = self.leader().and_then(|id| self.raft(id)).map(|raft| raft.metrics().borrow().clone());
@@ -131,8 +133,8 @@ impl<S: Subject> Cluster<S> {
             && members.into_iter().all(|id| applied(id).is_some_and(|applied| applied.index >= upto))
     }
 
-    /// Waits until every client is served and all of these nodes have caught up. Fails the run if this takes longer than
-    /// [`BOUND`].
+    /// Waits until every client is served and all of these nodes have caught up. Fails the run if this takes
+    /// longer than [`BOUND`].
     async fn await_service(&mut self, nodes: &[u64], clients: &Clients<S>, repairs: bool) {
         let before = clients.served();
         let deadline = virtual_now() + BOUND;
@@ -177,8 +179,8 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Heals a quorum and nothing else. It must elect a leader, serve every client, and bring the members that it reaches
-    /// up to date.
+    /// Heals a quorum and nothing else. It must elect a leader, serve every client, and bring the members
+    /// that it reaches up to date.
     pub(super) async fn heal_a_quorum(&mut self, clients: &Clients<S>) {
         let quorum = self.draw_quorum();
         self.observer.note(format!("healed are {quorum:?}"));

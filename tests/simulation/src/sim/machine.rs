@@ -1,5 +1,5 @@
-//! Wraps the application's state machine. It reports what is applied, is slow now and then, and writes snapshots to a
-//! disk that may be full.
+//! Wraps the application's state machine. It reports what is applied, is slow now and then, and writes
+//! snapshots to a disk that may be full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +35,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Watch<C> {
         }
     }
 
-    /// Reports the applied entries with `tell`. `executed` says whether a proposal was executed: a repeated one of a
-    /// session is not.
+    /// Reports the applied entries with `tell`. `executed` says whether a proposal was executed: a repeated
+    /// one of a session is not.
     fn applies(
         &self,
         entries: &EntryRange<C>,
@@ -75,10 +75,11 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Watch<C> {
 /// The state machine of a node, from one start to the next.
 pub(super) struct Machine<C: RaftTypeConfig> {
     inner: Box<dyn RaftStateMachine<C>>,
-    /// Whether the core may call the state machine itself. Otherwise the state machine runs on a task of its own and may
-    /// be slow. Drawn at each start.
+    /// Whether the core may call the state machine itself. Otherwise the state machine runs on a task of its
+    /// own and may be slow. Drawn at each start.
     at_once: bool,
-    /// Whether the network may use the snapshots while the state machine applies entries. Drawn at each start.
+    /// Whether the network may use the snapshots while the state machine applies entries. Drawn at each
+    /// start.
     open_snapshots: bool,
     watch: Arc<Watch<C>>,
 }

@@ -1,17 +1,21 @@
-//! Whole clusters of real cores on virtual time. Everything random is drawn from one seed, so that the same seed gives
-//! the same trace, byte for byte. `docs/internals/simulation.md` says what is simulated and what is checked; [`testkit`] is the
-//! interface for an application's own state machine.
+//! Whole clusters of real cores on virtual time. Everything random is drawn from one seed, so that the same
+//! seed gives the same trace, byte for byte. `docs/internals/simulation.md` says what is simulated and what
+//! is checked; [`testkit`] is the interface for an application's own state machine.
 //!
 //! The parts of a run:
-//! - `settings`: the sizes, configurations, clocks and network of this run. `plan`: which faults happen, and when.
+//! - `settings`: the sizes, configurations, clocks and network of this run. `plan`: which faults happen, and
+//!   when.
 //! - `chance`, `clock`, `tasks`: random numbers, time and the order of tasks; processes that pause or die.
 //! - `network`, `link`: deliver, delay and lose messages. `disk`: completes, delays and loses writes.
 //! - `machine`: observes the state machine. `subject`: what an application provides; `kv`: the built-in one.
-//! - `cluster`: nodes that start, crash and restart. `faults`: causes the faults. `operator`: repairs what stays broken.
+//! - `cluster`: nodes that start, crash and restart. `faults`: causes the faults. `operator`: repairs what
+//!   stays broken.
 //! - `workload`: the clients.
-//! - `observer`: sees each step. `trace` records it, `invariants` checks it with the logs in `image`, `coverage` counts it.
+//! - `observer`: sees each step. `trace` records it, `invariants` checks it with the logs in `image`,
+//!   `coverage` counts it.
 //! - [`groups`]: nodes with several groups each, with a run and an operator of their own.
-//! - `liveness`: heals a quorum, then everything. `run`: a whole run. `shrink`: finds a smaller run that fails.
+//! - `liveness`: heals a quorum, then everything. `run`: a whole run. `shrink`: finds a smaller run that
+//!   fails.
 //!
 //! [`testkit`]: crate::testkit
 

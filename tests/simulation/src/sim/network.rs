@@ -130,8 +130,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Network<C> {
         state.weather.lose_one_in = lose_one_in;
     }
 
-    /// Restores the links among `nodes`. No message among them is lost or late from then on. All other links stay as they
-    /// are.
+    /// Restores the links among `nodes`. No message among them is lost or late from then on. All other links
+    /// stay as they are.
     pub(super) fn heal_among(&self, nodes: &[u64]) {
         let mut state = self.state();
         state.troubles.retain(|(from, to), _| !(nodes.contains(from) && nodes.contains(to)));

@@ -139,8 +139,8 @@ impl Observer {
         inner.check_changed();
     }
 
-    /// Notes an event in the middle of a core's turn. The nodes are not checked, because the core publishes its metrics
-    /// only at the end of the turn.
+    /// Notes an event in the middle of a core's turn. The nodes are not checked, because the core publishes
+    /// its metrics only at the end of the turn.
     pub(super) fn within_a_turn(&self, event: Event) {
         let micros = (virtual_now() - self.begin).as_micros() as u64;
         let mut inner = self.lock();

@@ -14,8 +14,8 @@ use super::tasks::start;
 type Change = MembershipChange<u64, BasicNode>;
 
 impl<S: Subject> Cluster<S> {
-    /// Asks the leader, if there is one, to change the membership. The answer is awaited in the background, without a
-    /// timeout.
+    /// Asks the leader, if there is one, to change the membership. The answer is awaited in the background,
+    /// without a timeout.
     fn ask_for(&self, change: Change, forced: bool, reached: Option<Reached>) {
         let Some(raft) = self.leader().and_then(|leader| self.raft(leader)) else { return };
         let (observer, changing) = (self.observer.clone(), self.changing.clone());
@@ -69,7 +69,8 @@ impl<S: Subject> Cluster<S> {
             (ids[rng.random_range(0..ids.len())], rng.random_range(0..11), rng.random_bool(0.8), others)
         });
         let known = newest.membership.knows(&self.replica(id));
-        // While the store of a voter is lost, sound voters are not removed: an operator repairs the lost one first.
+        // While the store of a voter is lost, sound voters are not removed: an operator repairs the lost one
+        // first.
         let change = match kind {
             // A lost store is not added either.
             0..6 if self.is_destroyed(id) => return,
@@ -88,8 +89,8 @@ impl<S: Subject> Cluster<S> {
         self.ask_for(change, forced, readmitted.then_some(Reached::Readmitted));
     }
 
-    /// Takes the next step to replace a lost store: removes its node, gives the node an empty disk, or adds it again.
-    /// Returns whether a store still had to be removed or replaced.
+    /// Takes the next step to replace a lost store: removes its node, gives the node an empty disk, or adds
+    /// it again. Returns whether a store still had to be removed or replaced.
     pub(super) async fn repair(&mut self) -> bool {
         let Some(newest) = self.newest_membership() else { return false };
         let named = self.destroyed().iter().find(|replica| newest.membership.knows(replica)).copied();

@@ -1,5 +1,5 @@
-//! The faults of a run. They are drawn from the seed before the run begins, so that one can be left out without changing
-//! the others.
+//! The faults of a run. They are drawn from the seed before the run begins, so that one can be left out
+//! without changing the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +13,8 @@ pub(super) enum Kind {
     Crash,
     /// The process dies after this many more steps of its tasks, so possibly between two parts of one action.
     CrashWithin(u32),
-    /// Restarts at once. If the node has forgotten a promise, the election for which it gave the promise is still under
-    /// way.
+    /// Restarts at once. If the node has forgotten a promise, the election for which it gave the promise is
+    /// still under way.
     CrashAndBack,
     Start,
     Isolate,
@@ -25,8 +25,8 @@ pub(super) enum Kind {
     Partition {
         both: bool,
     },
-    /// The leader loses its links to a minority, and this much later those to all others. So an election begins while
-    /// part of its lease is left.
+    /// The leader loses its links to a minority, and this much later those to all others. So an election
+    /// begins while part of its lease is left.
     Forsaken {
         millis: u64,
         /// Whether the nodes that are cut off last restart at once.

@@ -1,5 +1,5 @@
-//! One run: clients and faults for a number of steps. Then a quorum is healed, then everything, and the results are
-//! checked.
+//! One run: clients and faults for a number of steps. Then a quorum is healed, then everything, and the
+//! results are checked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use super::workload::Clients;
 pub struct Options {
     /// The seed of everything random.
     pub seed: u64,
-    /// The number of steps before the cluster is healed. Steps are delivered messages, completed writes, timers,
-    /// operations of clients, and faults.
+    /// The number of steps before the cluster is healed. Steps are delivered messages, completed writes,
+    /// timers, operations of clients, and faults.
     pub steps: u64,
     /// The faults that are carried out.
     pub faults: Chosen,
@@ -72,8 +72,8 @@ pub struct Failure {
     pub what: String,
     /// The last events before it, oldest first.
     pub events: Vec<String>,
-    /// The numbers of the faults that were carried out. The same run with only these ([`Chosen::Only`]) has the same
-    /// events.
+    /// The numbers of the faults that were carried out. The same run with only these ([`Chosen::Only`]) has
+    /// the same events.
     pub faults: BTreeSet<u64>,
 }
 
@@ -149,8 +149,8 @@ async fn simulate<S: Subject>(options: &Options, subject: S) -> Result<Report, B
     })
 }
 
-/// Carries out faults until the steps are done or something has failed. Returns the numbers of the faults that were
-/// tried, and how many of them affected a node.
+/// Carries out faults until the steps are done or something has failed. Returns the numbers of the faults
+/// that were tried, and how many of them affected a node.
 async fn break_things<S: Subject>(options: &Options, cluster: &mut Cluster<S>) -> (BTreeSet<u64>, u64) {
     let (mut tried, mut made) = (BTreeSet::new(), 0);
     for fault in Plan::new(options.seed) {

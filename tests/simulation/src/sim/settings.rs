@@ -42,14 +42,15 @@ pub(super) struct Settings {
     /// The number of further nodes, which an operator may add.
     pub(super) spares: u64,
     pub(super) clients: u64,
-    /// Whether clients write in sessions as soon as the cluster supports them. Then they repeat writes of unknown
-    /// outcome.
+    /// Whether clients write in sessions as soon as the cluster supports them. Then they repeat writes of
+    /// unknown outcome.
     pub(super) sessions: bool,
     pub(super) drift: Drift,
     pub(super) weather: Weather,
     /// One time in this many, a task that could run lets other tasks run first. 0: never.
     pub(super) yield_one_in: u32,
-    /// The limit of a node whose group may rest. With a low one, the group behaves as if the node had many busy groups.
+    /// The limit of a node whose group may rest. With a low one, the group behaves as if the node had many
+    /// busy groups.
     pub(super) heartbeats_per_second: u32,
     base: Config,
 }

@@ -9,8 +9,8 @@ use super::subject::Subject;
 /// The largest number of runs for one failure.
 const RUNS_MAX: usize = 300;
 
-/// Leaves out faults as long as the run still fails in any way, first many at a time, then fewer. Returns the options of
-/// the smallest run that fails, and its failure. If no smaller run fails, returns the given ones.
+/// Leaves out faults as long as the run still fails in any way, first many at a time, then fewer. Returns the
+/// options of the smallest run that fails, and its failure. If no smaller run fails, returns the given ones.
 pub fn shrink<S: Subject>(
     options: &Options,
     failure: Box<Failure>,

@@ -6,18 +6,18 @@ use openraft_adapters::{AppData, AppReply, RaftStateMachine, RaftTypeConfig};
 use openraft_engine::BasicNode;
 use rand::rngs::SmallRng;
 
-/// An application under simulation. The simulator provides the nodes, the network, the disks of the logs, the clocks and
-/// the faults. The application provides its state machine, the requests of its clients, and a check of the answers that
-/// they received.
+/// An application under simulation. The simulator provides the nodes, the network, the disks of the logs, the
+/// clocks and the faults. The application provides its state machine, the requests of its clients, and a
+/// check of the answers that they received.
 ///
-/// Use no other source of randomness than the one that is passed in, and no real time: the same seed must give the same
-/// run.
+/// Use no other source of randomness than the one that is passed in, and no real time: the same seed must
+/// give the same run.
 pub trait Subject: Clone + fmt::Debug + Send + Sync + 'static {
     /// The types of the application.
     type Types: RaftTypeConfig<NodeId = u64, Node = BasicNode, D = Self::Proposal, R = Self::Reply>;
-    /// What clients write. [`next`](Subject::next) must never return two equal proposals in one run: put the client's id
-    /// and a counter into each. By this the simulator notices a proposal that was applied twice, or that should not have
-    /// been applied.
+    /// What clients write. [`next`](Subject::next) must never return two equal proposals in one run: put the
+    /// client's id and a counter into each. By this the simulator notices a proposal that was applied twice,
+    /// or that should not have been applied.
     type Proposal: AppData + Clone;
     /// The state machine's reply to a proposal.
     type Reply: AppReply + Clone + Sync;
@@ -25,8 +25,8 @@ pub trait Subject: Clone + fmt::Debug + Send + Sync + 'static {
     type Query: Clone + fmt::Debug + Send + Sync + 'static;
     /// The answer to a query.
     type Answer: Clone + fmt::Debug + Send + Sync + 'static;
-    /// The part of the state machine that survives a crash of its node: its snapshots, and all else that it has made
-    /// durable. `default()` returns an empty directory. A clone is the same directory.
+    /// The part of the state machine that survives a crash of its node: its snapshots, and all else that it
+    /// has made durable. `default()` returns an empty directory. A clone is the same directory.
     type Disk: Clone + Default + Send + Sync + 'static;
     /// Reads the state of a node until the node stops. A clone reads the same state.
     type View: Clone + Send + Sync + 'static;
@@ -36,8 +36,9 @@ pub trait Subject: Clone + fmt::Debug + Send + Sync + 'static {
     /// Opens the state machine when a node starts.
     fn open(&self, disk: &Self::Disk) -> (Box<dyn RaftStateMachine<Self::Types>>, Self::View);
 
-    /// Damages the current snapshot on the disk: a read of its content must fail from now on. Returns whether there was one.
-    /// The node then takes over the snapshot of another member when it starts next. By default, snapshots are never damaged.
+    /// Damages the current snapshot on the disk: a read of its content must fail from now on. Returns whether
+    /// there was one. The node then takes over the snapshot of another member when it starts next. By
+    /// default, snapshots are never damaged.
     fn damage_snapshot(&self, disk: &Self::Disk) -> bool {
         let _ = disk;
         false
@@ -57,7 +58,8 @@ pub trait Subject: Clone + fmt::Debug + Send + Sync + 'static {
         let _ = (client, request, outcome);
     }
 
-    /// Checks the answers that all clients of a run received: whether a single copy of the state could have given them.
+    /// Checks the answers that all clients of a run received: whether a single copy of the state could have
+    /// given them.
     ///
     /// # Errors
     /// What is wrong, as a text.

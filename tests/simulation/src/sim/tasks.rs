@@ -1,5 +1,5 @@
-//! A simulated process. The seed decides in which order its tasks run. They pause together, and end together, each at
-//! whatever `await` it has reached.
+//! A simulated process. The seed decides in which order its tasks run. They pause together, and end together,
+//! each at whatever `await` it has reached.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -146,8 +146,8 @@ impl Spawn for Process {
     }
 }
 
-/// Lets other tasks run first now and then. Without this, tokio's runtime of one thread polls tasks in the order in which
-/// they were woken, and would never show a race between them.
+/// Lets other tasks run first now and then. Without this, tokio's runtime of one thread polls tasks in the
+/// order in which they were woken, and would never show a race between them.
 struct Step {
     task: BoxFuture<'static, ()>,
     process: Process,

@@ -126,7 +126,8 @@ pub(super) enum Event {
 }
 
 impl Event {
-    /// Whether it counts as a step: a delivered message, an I/O completion, a timer, a client operation or a fault.
+    /// Whether it counts as a step: a delivered message, an I/O completion, a timer, a client operation or a
+    /// fault.
     fn is_step(&self) -> bool {
         !matches!(self, Event::Applied { .. } | Event::Note(_))
     }

@@ -1,5 +1,5 @@
-//! The clients of one run: they write to and read from any node, repeat requests where that is safe, and give up after a
-//! while.
+//! The clients of one run: they write to and read from any node, repeat requests where that is safe, and give
+//! up after a while.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -126,8 +126,8 @@ impl<S: Subject> Client<S> {
         }
     }
 
-    /// Chooses a node, mostly one that says it leads. If two nodes say so, it may be either of them: the deposed leader
-    /// is the interesting one.
+    /// Chooses a node, mostly one that says it leads. If two nodes say so, it may be either of them: the
+    /// deposed leader is the interesting one.
     fn door(&self) -> Option<Door<S>> {
         let doors = self.shared.doors.lock().unwrap_or_else(PoisonError::into_inner);
         let leads = |door: &&Door<S>| door.0.metrics().borrow().state == ServerState::Leader;
@@ -137,8 +137,8 @@ impl<S: Subject> Client<S> {
         self.shared.chance.draw(|rng| among.choose(rng).map(|door| (*door).clone()))
     }
 
-    /// Writes, until the client gives up. Repeats on any node what was certainly not proposed, and in a session also what
-    /// has an unknown outcome.
+    /// Writes, until the client gives up. Repeats on any node what was certainly not proposed, and in a
+    /// session also what has an unknown outcome.
     async fn write(&mut self, proposal: &S::Proposal, gives_up: Instant) -> Outcome<S> {
         let (observer, name) = (self.shared.observer.clone(), hash_of(proposal));
         self.session.iter_mut().for_each(|session| session.sequence += 1);
@@ -260,8 +260,8 @@ impl<S: Subject> Client<S> {
         }
     }
 
-    /// A lease read while the clocks do not keep the bound. The answer may be stale, so it is ignored, but nothing else
-    /// may go wrong.
+    /// A lease read while the clocks do not keep the bound. The answer may be stale, so it is ignored, but
+    /// nothing else may go wrong.
     async fn read_by_wrong_lease(&self, raft: &openraft_core::Raft<S::Types>) {
         let read = raft.ensure_linearizable(ReadPolicy::Lease);
         if let Ok(Ok(_)) = Env::tokio().timeout(Duration::from_millis(50), read).await {

@@ -1,8 +1,8 @@
 //! `kv-load`: clients of a key-value server, for `benches/etcd.sh`.
 //!
-//! Every client has one request under way and sends the next when it has the answer. What was measured is one line: requests
-//! in a second, median and 99th percentile in microseconds, and processor time for a request in microseconds, of the servers
-//! and of this program.
+//! Every client has one request under way and sends the next when it has the answer. What was measured is one
+//! line: requests in a second, median and 99th percentile in microseconds, and processor time for a request
+//! in microseconds, of the servers and of this program.
 
 // Benchmarks use the real clock and plain tasks.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -64,7 +64,8 @@ enum Operation {
     Get,
 }
 
-/// One client, until `end`, or until every key is written. Returns how long each request took that began after `from`.
+/// One client, until `end`, or until every key is written. Returns how long each request took that began
+/// after `from`.
 async fn client(
     number: usize,
     options: Options,

@@ -1,7 +1,7 @@
 //! The two protocols: gRPC over HTTP/2 as etcd speaks it, and raft-kv's own over HTTP/1.1 or HTTP/2.
 //!
-//! The two gRPC requests are encoded by hand. So both systems are used through the same HTTP library, and the cost of
-//! their clients is equal.
+//! The two gRPC requests are encoded by hand. So both systems are used through the same HTTP library, and the
+//! cost of their clients is equal.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::ValueEnum;

@@ -1,10 +1,10 @@
 //! `import`: many keys, many writes in flight.
 //!
-//! Every key is written once, with its last value in the input. Writing the same value again does no harm to an import.
-//! So only this command repeats writes whose outcome is unknown, until they are acknowledged.
+//! Every key is written once, with its last value in the input. Writing the same value again does no harm to
+//! an import. So only this command repeats writes whose outcome is unknown, until they are acknowledged.
 //!
-//! `client::input` reads the file; `progress` counts and shows; `pace` says how many writes are in flight; this file
-//! sends.
+//! `client::input` reads the file; `progress` counts and shows; `pace` says how many writes are in flight;
+//! this file sends.
 
 mod pace;
 mod progress;
@@ -91,7 +91,8 @@ async fn all_written(writers: &mut Writers, queue: &Queue) -> Result<(), Failure
     failure.map_or(Ok(()), Err)
 }
 
-/// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the boundary.
+/// Stops the writers, and reports which keys are written. Keys are written in order, so one key marks the
+/// boundary.
 async fn interrupted(mut writers: Writers, queue: &Queue, run: &ImportCounters) -> Failure {
     let (left, next) = {
         let mut queue = queue.lock();

@@ -1,5 +1,5 @@
-//! Limits the writes that an import has in flight. The limit falls while the cluster reports overload, and rises again
-//! afterwards.
+//! Limits the writes that an import has in flight. The limit falls while the cluster reports overload, and
+//! rises again afterwards.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -22,8 +22,8 @@ impl Pace {
         self.turns.acquire().await.expect("it is never closed")
     }
 
-    /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it accepted
-    /// the write at once, one is added.
+    /// Returns the permit of a finished write. If the cluster reported overload, the permit is dropped. If it
+    /// accepted the write at once, one is added.
     pub(super) fn note(&self, turn: SemaphorePermit<'_>, waited: bool) {
         let changed = self.now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| match waited {
             true => (now > 1).then(|| now - 1),

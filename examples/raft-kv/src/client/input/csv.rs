@@ -1,4 +1,5 @@
-//! Reads CSV (RFC 4180). Semicolons or tabs may separate the fields too, as in the spreadsheets of some countries.
+//! Reads CSV (RFC 4180). Semicolons or tabs may separate the fields too, as in the spreadsheets of some
+//! countries.
 
 use bytes::Bytes;
 use csv::{ReaderBuilder, StringRecord};
@@ -26,7 +27,8 @@ const LATE_HEADER: &str = "the header must be the first line; remove the lines a
 const TITLE: &str = "there is no header `key,value`, and this line has no value; take it out if it is a title, or write the \
                      header above it";
 
-/// Reads the columns that the header calls `key` and `value`; without such a header, the first column and the second.
+/// Reads the columns that the header calls `key` and `value`; without such a header, the first column and the
+/// second.
 pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let text = utf_8(text)?;
     let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();

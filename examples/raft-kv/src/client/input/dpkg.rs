@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{LineError, Pairs, insert};
 
-/// Reads stanzas as `apt-cache dumpavail` and the Packages files of Debian have them: the package's name is the key,
-/// its version the value.
+/// Reads stanzas as `apt-cache dumpavail` and the Packages files of Debian have them: the package's name is
+/// the key, its version the value.
 pub(super) fn parse(input: &[u8]) -> Result<Pairs, LineError> {
     let mut pairs = Pairs::new();
     let (mut package, mut version) = (None, None);

@@ -12,8 +12,8 @@ use super::{Input, LineError, Pairs, insert};
 /// The names of an object, each with its value as it is written.
 type Object<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
-/// Reads `{"key": "city", "value": "Oslo"}` as one pair, and an object without these two names as a pair for each of
-/// its names. The line ends between objects do not matter.
+/// Reads `{"key": "city", "value": "Oslo"}` as one pair, and an object without these two names as a pair for
+/// each of its names. The line ends between objects do not matter.
 pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     let text = utf_8(text)?;
     let mut input = Input::default();

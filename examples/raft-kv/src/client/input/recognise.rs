@@ -1,7 +1,7 @@
 //! Recognises the format of an input, if the user has not stated it.
 //!
-//! Input with a tab in every line is always read as an export, so that a backup is restored whatever its keys look
-//! like. Any other input is read only if exactly one format fits it.
+//! Input with a tab in every line is always read as an export, so that a backup is restored whatever its keys
+//! look like. Any other input is read only if exactly one format fits it.
 
 use crate::cli::InputFormat;
 use crate::client::lines::{self, numbered, split};
@@ -55,8 +55,8 @@ fn has_separator(text: &[u8]) -> bool {
     text.contains(&b',') || text.contains(&b';')
 }
 
-/// Whether a line begins a JSON object or list. If its brackets close before the first space, it is JSON only if it has
-/// quotes: {user1}:name is a key.
+/// Whether a line begins a JSON object or list. If its brackets close before the first space, it is JSON only
+/// if it has quotes: {user1}:name is a key.
 fn looks_like_json(line: &[u8]) -> bool {
     let line = line.trim_ascii_start();
     let word = line.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -128,8 +128,8 @@ fn is_quoted(field: &[u8]) -> bool {
         && field.windows(2).any(|two| two == b"\"\"")
 }
 
-/// Whether there are several lines, and all have the same number of commas or of semicolons. One that a space follows is prose, and
-/// one in brackets belongs to a value.
+/// Whether there are several lines, and all have the same number of commas or of semicolons. One that a space
+/// follows is prose, and one in brackets belongs to a value.
 fn has_columns(text: &[u8]) -> bool {
     let is_even = |separator: u8| {
         let count = |line: &[u8]| line.windows(2).filter(|two| two[0] == separator && two[1] != b' ').count();
@@ -139,7 +139,8 @@ fn has_columns(text: &[u8]) -> bool {
     !text.iter().any(|byte| b"{[".contains(byte)) && (is_even(b',') || is_even(b';'))
 }
 
-/// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at all.
+/// Returns a warning for the first line that each doubt applies to. Fails if a line is probably not a pair at
+/// all.
 fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
     let mut found: Vec<(usize, &str)> = Vec::new();
     let mut comma = None;

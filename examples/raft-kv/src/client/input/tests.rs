@@ -172,7 +172,8 @@ fn lines_that_may_be_meant_otherwise_are_read_and_named() {
     }
 }
 
-/// Runs `check` on many pairs, the same ones every time. They contain characters that are special in some format.
+/// Runs `check` on many pairs, the same ones every time. They contain characters that are special in some
+/// format.
 fn for_all_pairs(keys: &str, values: &str, check: impl Fn(Pairs)) {
     let pairs = btree_map(keys, values.prop_map(Bytes::from), 1..6);
     let chance = TestRng::from_seed(RngAlgorithm::ChaCha, &[0x5e; 32]);

@@ -43,8 +43,8 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, LineError> 
     Ok(text.into_bytes())
 }
 
-/// Whether the input is UTF-16 without a byte-order mark, judged by its beginning, tabs and line endings. An export
-/// with NULs in the same places would be mistaken for it.
+/// Whether the input is UTF-16 without a byte-order mark, judged by its beginning, tabs and line endings. An
+/// export with NULs in the same places would be mistaken for it.
 fn is_unmarked_utf_16(input: &[u8]) -> bool {
     let (units, []) = input.as_chunks::<2>() else { return false };
     let is = |unit: &[u8; 2], low: usize| unit[low].is_ascii() && unit[low] != 0 && unit[1 - low] == 0;

@@ -30,7 +30,8 @@ fn put(key: &str, value: &str) -> Command {
     Command::Put { key: key.to_owned(), value: value.to_owned().into() }
 }
 
-/// Checks that the node has the keys that were there at the backup, and `more`, with their values and versions.
+/// Checks that the node has the keys that were there at the backup, and `more`, with their values and
+/// versions.
 async fn has_the_keys(node: &Node<KvState>, more: &[(&str, &str, u64)]) {
     let large = "x".repeat(3000);
     let backed_up = [

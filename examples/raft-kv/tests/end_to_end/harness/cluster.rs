@@ -96,8 +96,8 @@ impl Cluster {
         self.nodes.start(id, command.args(&program[1..]).arg(node.get_program()).args(node.get_args()));
     }
 
-    /// Starts node `id` once more, on another directory and at another address, until the returned process is dropped; its log
-    /// goes to the returned file.
+    /// Starts node `id` once more, on another directory and at another address, until the returned process is
+    /// dropped; its log goes to the returned file.
     pub(crate) fn start_copy(
         &self,
         id: usize,

@@ -21,7 +21,8 @@ pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Output {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
-    // Write the input while the output is read, so that neither blocks the other. The program need not read all input.
+    // Write the input while the output is read, so that neither blocks the other. The program need not read
+    // all input.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();

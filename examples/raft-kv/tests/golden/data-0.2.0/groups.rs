@@ -1,5 +1,5 @@
-//! Writes a directory with groups and client sessions, which `raft-kv` has no commands for. It is compiled with release
-//! 0.2.0, not with this workspace: see README.md.
+//! Writes a directory with groups and client sessions, which `raft-kv` has no commands for. It is compiled
+//! with release 0.2.0, not with this workspace: see README.md.
 
 use std::path::PathBuf;
 

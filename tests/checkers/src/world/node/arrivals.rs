@@ -8,7 +8,8 @@ use crate::world::message::{Message, Stamp};
 use crate::world::task::Task;
 
 impl Node {
-    /// Appends arrive on a stream. One that is out of order still reaches the engine, but its reply belongs to no stream.
+    /// Appends arrive on a stream. One that is out of order still reaches the engine, but its reply belongs
+    /// to no stream.
     fn in_order(&mut self, from: u64, stamp: Stamp, vote: Vote<u64>) -> Stamp {
         let running = self.running();
         if vote < running.engine.vote() {

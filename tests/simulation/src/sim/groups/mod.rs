@@ -1,7 +1,7 @@
-//! Nodes with several groups. Groups are created, joined, left and destroyed, and clients write to them and read them, while nodes die
-//! at any point, lose replicas and create twins, and messages are lost. At the end, all nodes and links work again. Then each group must have every
-//! acknowledged write exactly once, its members must be the nodes that have a replica, and no data of a destroyed group
-//! may be left.
+//! Nodes with several groups. Groups are created, joined, left and destroyed, and clients write to them and
+//! read them, while nodes die at any point, lose replicas and create twins, and messages are lost. At the
+//! end, all nodes and links work again. Then each group must have every acknowledged write exactly once, its
+//! members must be the nodes that have a replica, and no data of a destroyed group may be left.
 
 mod nodes;
 mod operator;
@@ -24,8 +24,9 @@ use super::observer::Observer;
 use super::tasks::start;
 use super::{Coverage, Failure, Options, Report};
 
-/// The state: all written numbers, in their order. [`Action::Put`] writes one, and [`Action::CompareAndSet`] reads them.
-/// The types are those of [`kv`](super::kv), because the whole core would be compiled again for other ones.
+/// The state: all written numbers, in their order. [`Action::Put`] writes one, and [`Action::CompareAndSet`]
+/// reads them. The types are those of [`kv`](super::kv), because the whole core would be compiled again for
+/// other ones.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Numbers(Vec<String>);
 
@@ -144,7 +145,8 @@ async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), 
     Err(wrong)
 }
 
-/// Whether no node has data of the group, and each one has recorded that it was destroyed, had left it, or never had a replica.
+/// Whether no node has data of the group, and each one has recorded that it was destroyed, had left it, or
+/// never had a replica.
 async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
     for id in nodes.ids() {
         let store = nodes.store(id);
@@ -201,10 +203,12 @@ async fn is_whole(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(
     let Some((membership, leader)) = members else {
         return Err(format!("nobody leads among {replicas:?}"));
     };
-    // If a node dies soon after it has left, a late request may add it as a learner again, and it does not notice.
+    // If a node dies soon after it has left, a late request may add it as a learner again, and it does not
+    // notice.
     let counts = |id: &u64| membership.is_voter(id) || replicas.contains(id);
     let members: BTreeSet<u64> = membership.nodes().keys().copied().filter(counts).collect();
-    // A node that was removed while it did not run cannot learn this if all members that it knows have left since.
+    // A node that was removed while it did not run cannot learn this if all members that it knows have left
+    // since.
     let knows_none = |id: &u64| {
         nodes.multi(*id).and_then(|multi| multi.group(group)).is_some_and(|raft| {
             let metrics = raft.metrics();

@@ -47,8 +47,8 @@ pub(super) fn address(id: u64) -> BasicNode {
     BasicNode::new(format!("n{id}"))
 }
 
-/// Answers requests in a task of the node that was asked. Otherwise the node could answer after its death, in a task of
-/// the node that asks.
+/// Answers requests in a task of the node that was asked. Otherwise the node could answer after its death, in
+/// a task of the node that asks.
 struct OfProcess {
     mailboxes: Arc<dyn MailboxMap<Types>>,
     env: Env,
@@ -212,8 +212,8 @@ impl Nodes {
         self.router.unregister(id);
     }
 
-    /// Runs `work` in a task of the node. `None`: the node does not run, has died meanwhile, or needs longer than
-    /// `within`.
+    /// Runs `work` in a task of the node. `None`: the node does not run, has died meanwhile, or needs longer
+    /// than `within`.
     pub(super) async fn call<T, F>(
         &self,
         id: u64,
@@ -236,8 +236,8 @@ impl Nodes {
         done.ok()?.ok()
     }
 
-    /// Stops and starts nodes, and cuts and restores links, until the run has had this many steps. Returns the number of
-    /// faults.
+    /// Stops and starts nodes, and cuts and restores links, until the run has had this many steps. Returns
+    /// the number of faults.
     pub(super) async fn break_things(&self, steps: u64) -> u64 {
         let mut faults = 0;
         while self.observer.steps() < steps && self.observer.violation().is_none() {

@@ -1,4 +1,5 @@
-//! The operator of a group: creates it, adds and removes replicas, writes to it and reads it, and sometimes destroys it.
+//! The operator of a group: creates it, adds and removes replicas, writes to it and reads it, and sometimes
+//! destroys it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Twins: a node that has no replica of a group, or has lost it with its disk, creates another group with the same number. Later the
-//! operator destroys that one. The first group must not be harmed by any of this.
+//! Twins: a node that has no replica of a group, or has lost it with its disk, creates another group with the
+//! same number. Later the operator destroys that one. The first group must not be harmed by any of this.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ fn has_twin(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool 
     recorded_id(nodes, id, group).is_some_and(|recorded| Some(recorded) != history.id)
 }
 
-/// Lets the node lose its replica, if the group can bear that, and call `lead`. Writes to the twin, if there is one then.
+/// Lets the node lose its replica, if the group can bear that, and call `lead`. Writes to the twin, if there
+/// is one then.
 pub(super) async fn create(nodes: &Nodes, group: u64, id: u64, history: &mut GroupHistory) {
     sleep(LATEST_REQUEST).await;
     if can_lose(nodes, group, id, history).await
@@ -60,7 +61,8 @@ async fn can_lose(nodes: &Nodes, group: u64, id: u64, history: &GroupHistory) ->
     enough && metrics.membership.log_id <= metrics.committed
 }
 
-/// Tries once to destroy the twins of the group, and to remove its lost replica. Returns whether nothing is left to do.
+/// Tries once to destroy the twins of the group, and to remove its lost replica. Returns whether nothing is
+/// left to do.
 pub(super) async fn clear_up(nodes: &Nodes, group: u64, history: &GroupHistory) -> bool {
     let mut is_clear = true;
     for id in nodes.ids() {
