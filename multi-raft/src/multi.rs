@@ -203,7 +203,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.inner.lock().running.get(&group).map(|running| running.raft.clone())
     }
 
-    /// This node's replica of a group, with its [`Standing`].
+    /// This node's replica of a group, with its [`Standing`](crate::Standing).
     pub fn replica(&self, group: u64) -> Option<GroupReplica<C>> {
         self.inner.lock().running.get(&group).map(|running| GroupReplica::of(running))
     }

@@ -5,6 +5,7 @@ mod file;
 #[cfg(test)]
 mod tests;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Without TLS it is sent in plain text: whoever can read the network can read the token.
 #[derive(Clone)]
 pub struct TokenSet(Arc<SharedTokens>);
+
+// A panic cannot leave what is behind a lock half changed.
+impl UnwindSafe for TokenSet {}
+impl RefUnwindSafe for TokenSet {}
 
 struct SharedTokens {
     file: PathBuf,
