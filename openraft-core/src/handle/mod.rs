@@ -306,7 +306,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
         let deadline = self.shared.env.now() + within;
         let write = ClientWriteRequest { proposals, weight, deadline, caller };
-        self.send(RaftMsg::ClientWriteRequest(write)).map_err(WriteError::Fatal)
+        let sent = self.send(RaftMsg::ClientWriteRequest(write));
+        sent.inspect_err(|_| self.shared.budget.release(weight)).map_err(WriteError::Fatal)
     }
 
     /// Makes sure that a read of the local state machine is linearizable. When it returns, this node has

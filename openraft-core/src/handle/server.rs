@@ -32,18 +32,21 @@ impl<C: RaftTypeConfig> Raft<C> {
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,
     ) -> BoxFuture<'static, Result<T, ServerError>> {
         match self.shared.peer_messages.enter() {
-            Some(permit) => self.ask_from(permit, message),
+            Some(permit) => self.ask_from(permit, 0, message),
             None => ready(Err(ServerError::Overloaded)).boxed(),
         }
     }
 
+    /// `reserved` is what the message holds of the budget.
     fn ask_from<T: Send + 'static>(
         &self,
         permit: GatePermit,
+        reserved: u64,
         message: impl FnOnce(PeerCall<T>) -> RaftMsg<C>,
     ) -> BoxFuture<'static, Result<T, ServerError>> {
         let (tx, rx) = oneshot::channel();
         if let Err(fatal) = self.send(message(PeerCall::new(tx, permit))) {
+            self.shared.budget.release(reserved);
             return ready(Err(ServerError::Stopped(fatal.to_string()))).boxed();
         }
         // The future has only a weak reference, so that a waiting peer does not keep the node running.
@@ -69,10 +72,11 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let Some(permit) = self.shared.peer_messages.enter() else {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
-        if self.shared.budget.try_hold(request.entries.weight()).is_err() {
-            return self.ask_from(permit, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
+        let weight = request.entries.weight();
+        if self.shared.budget.try_hold(weight).is_err() {
+            return self.ask_from(permit, 0, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
         }
-        self.ask_from(permit, |tx| RaftMsg::AppendEntries { request, tx })
+        self.ask_from(permit, weight, |tx| RaftMsg::AppendEntries { request, tx })
     }
 
     fn heartbeat(

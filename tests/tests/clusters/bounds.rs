@@ -50,6 +50,17 @@ async fn fill(cluster: &Cluster, id: u64) -> tokio::task::JoinHandle<usize> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_to_a_node_that_has_ended_take_nothing_of_the_budget() {
+    let cluster = Cluster::start(3, small()).await;
+    let raft = cluster.raft(cluster.leader().await);
+    raft.shutdown().await.unwrap();
+    for i in 0..100 {
+        let result = raft.client_write(filler(i)).await;
+        assert!(matches!(result, Err(WriteError::Fatal(_))), "write {i}: {result:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_bursts_and_refusals_nothing_is_held() {
     let cluster = Cluster::start(3, small()).await;
     let leader = cluster.leader().await;
