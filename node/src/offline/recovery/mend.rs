@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
-use openraft_engine::SavedVote;
+use openraft_engine::{LogIdOptionExt, SavedVote};
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::app::pipe::CHUNK_BYTES;
@@ -21,8 +21,13 @@ pub(super) async fn carry_out(
         // If the recovery ends early, the node must not count in its old cluster with fewer entries than it
         // has acknowledged.
         let log = store.log(GROUP);
-        let vote = log.log_state().await?.vote.vote;
-        flushed(|io| log.save_vote(SavedVote::set_back(vote), io)).await?;
+        let saved = log.log_state().await?.vote;
+        let marked = flushed(|io| log.save_vote(SavedVote::set_back(saved.vote), io));
+        if saved.is_contradicted() {
+            // The mark has replaced the vote, and the next plan must know of the contradiction too.
+            flushed(|io| log.save_vote(saved, io)).await?;
+        }
+        marked.await?;
     }
     for (group, group_plan) in &plan.groups {
         match group_plan {
@@ -50,6 +55,12 @@ async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) ->
         copy_snapshot(&sources[*source], store, group).await?;
     }
     if let Some(upto) = purge {
+        let state = log.log_state().await?;
+        if (state.purged.next_index() + 1..=upto.index).contains(&state.last_log_id.next_index()) {
+            // This log does not lead to the snapshot. A purge alone would keep its last membership, which
+            // may never have been committed.
+            flushed(|io| log.truncate(state.purged.next_index(), io)).await?;
+        }
         flushed(|io| log.purge(*upto, io)).await?;
     }
     for (indexes, source) in fills {

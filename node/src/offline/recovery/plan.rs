@@ -205,9 +205,6 @@ impl GroupPlan {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
         }
-        if own.reach().is_none() && !own.snapshot_is_damaged {
-            return Self::Empty;
-        }
         // Each way to begin, with what its snapshot covers. Those that need no other directory come first.
         let mut beginnings = Vec::new();
         if !own.snapshot_is_damaged && own.snapshot >= own.purged {
@@ -217,10 +214,11 @@ impl GroupPlan {
         } else if own.purged.is_none() {
             beginnings.push((SnapshotStep::Remove, None));
         }
-        let has_what_is_lost = |covered: &Id| {
-            is_incomplete && covered.index >= own.last_log_id.next_index().max(own.snapshot.next_index())
-        };
+        let end = own.last_log_id.next_index().max(own.snapshot.next_index());
         for (source, other) in sources {
+            // After a contradiction, the snapshot may be of another history.
+            let may_agree = ![own.fault, other.fault].contains(&Some(LogFault::Contradicted));
+            let has_what_is_lost = |covered: &Id| is_incomplete && may_agree && covered.index >= end;
             let fits = other.sound_snapshot().filter(|covered| {
                 Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
             });
@@ -231,6 +229,7 @@ impl GroupPlan {
         // By index: a log that the snapshot has replaced may have entries of a later leader.
         match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
             Some(kept) => Self::Kept(kept),
+            None if own.reach().is_none() && !own.snapshot_is_damaged => Self::Empty,
             None if beginnings.is_empty() => Self::GivenUp("its snapshot is damaged or missing"),
             None => Self::GivenUp("its first entry is damaged or missing"),
         }

@@ -289,7 +289,7 @@ fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_remo
 #[test]
 fn a_recovery_that_was_interrupted_while_it_copied_a_snapshot_takes_that_snapshot_again() {
     let source = || Some(log(0, 20).with_snapshot(15));
-    for left in [log(0, 9), log(0, 9).purged(4)] {
+    for left in [log(0, 9), log(0, 9).purged(4), GroupExamination::default()] {
         let left = GroupExamination { fault: Some(LogFault::SetBack), ..left };
         let plan = group_plan(left, source());
         let taken = KeptState { snapshot: SnapshotStep::TakeFrom(0), cut: 16..16, ..upto(15) };
@@ -297,6 +297,19 @@ fn a_recovery_that_was_interrupted_while_it_copied_a_snapshot_takes_that_snapsho
     }
     let sound = group_plan(log(0, 9), source());
     assert_eq!(sound, GroupPlan::Kept(KeptState { cut: 10..10, ..upto(9) }), "only what is lost is filled");
+}
+
+#[test]
+fn the_end_of_a_contradicted_log_is_not_taken_from_another_directory_or_for_one() {
+    let with = |fault, group| GroupExamination { fault: Some(fault), ..group };
+    let last_kept = |own, source| {
+        let own = dir("a", [own, with(LogFault::SetBack, log(7, 3))]);
+        RecoveryPlan::of(&own, &[&dir("b", [source])]).last_kept(0)
+    };
+    let source = || log(0, 20).with_snapshot(15);
+    assert_eq!(last_kept(log(0, 9), source()), Some(id(1, 15)));
+    assert_eq!(last_kept(with(LogFault::Contradicted, log(0, 9)), source()), Some(id(1, 9)));
+    assert_eq!(last_kept(log(0, 9), with(LogFault::Contradicted, source())), Some(id(1, 9)));
 }
 
 #[test]
