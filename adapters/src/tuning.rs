@@ -1,7 +1,8 @@
 //! `Tuning`: the mechanisms that serve only speed, and a switch for each, so that its gain can be measured.
 //!
 //! In a user's build all are on, and the switches compile to nothing. With the feature `tuning-switches`, the
-//! variable `OPENRAFT_WITHOUT` names those that are off, separated by commas. `benches/tunings.sh` uses this.
+//! variable `OPENRAFT_WITHOUT` names a file, which lists those that are off. A process follows changes of
+//! that file, so `benches/tunings.sh` can switch a tuning in a cluster that runs.
 
 /// A mechanism without which the library is as correct, and slower. `docs/internals/tuning.md` describes
 /// each.
@@ -30,7 +31,7 @@ impl Tuning {
     #[inline]
     pub fn is_on(self) -> bool {
         #[cfg(feature = "tuning-switches")]
-        return *switches::OFF & (1 << self as u32) == 0;
+        return switches::off() & (1 << self as u32) == 0;
         #[cfg(not(feature = "tuning-switches"))]
         true
     }
@@ -57,15 +58,39 @@ mod switches {
         JoinMessages,
     ];
 
-    /// One bit for each tuning that is off. A wrong name panics, because a measurement would otherwise show
-    /// no gain.
+    /// One bit for each tuning that is off. The first call starts a thread that reads the file every 5 ms.
     #[cfg(feature = "tuning-switches")]
-    pub(super) static OFF: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
-        let names = std::env::var("OPENRAFT_WITHOUT").unwrap_or_default();
-        bits(&names).unwrap_or_else(|name| panic!("OPENRAFT_WITHOUT: {name:?} is none of {ALL:?}"))
-    });
+    #[expect(clippy::disallowed_methods, reason = "no simulation has this feature")]
+    pub(super) fn off() -> u32 {
+        use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-    /// The bits of the tunings in `names`, or the first name that is unknown.
+        static OFF: AtomicU32 = AtomicU32::new(0);
+        static STARTED: std::sync::Once = std::sync::Once::new();
+        STARTED.call_once(|| {
+            let Some(file) = std::env::var_os("OPENRAFT_WITHOUT") else { return };
+            OFF.store(read(file.as_ref()), Relaxed);
+            std::thread::spawn(move || {
+                loop {
+                    std::thread::sleep(std::time::Duration::from_millis(5));
+                    OFF.store(read(file.as_ref()), Relaxed);
+                }
+            });
+        });
+        OFF.load(Relaxed)
+    }
+
+    /// A missing file or a wrong name ends the process, because a measurement would otherwise show no gain.
+    #[cfg(feature = "tuning-switches")]
+    fn read(file: &std::path::Path) -> u32 {
+        let names = std::fs::read_to_string(file).map_err(|error| error.to_string());
+        let off = names.and_then(|names| bits(&names).map_err(|name| format!("{name:?} is none of {ALL:?}")));
+        off.unwrap_or_else(|reason| {
+            eprintln!("OPENRAFT_WITHOUT={}: {reason}", file.display());
+            std::process::exit(2)
+        })
+    }
+
+    /// The bits of the tunings in `names`, separated by commas, or the first name that is unknown.
     fn bits(names: &str) -> Result<u32, &str> {
         let named = |name| ALL.iter().find(|tuning| format!("{tuning:?}") == name).ok_or(name);
         let mut names = names.split(',').map(str::trim).filter(|name| !name.is_empty());

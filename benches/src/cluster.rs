@@ -64,7 +64,7 @@ pub async fn open_stores(nodes: u64, disk: &Path) -> Result<Vec<Arc<SledStore<Ty
 }
 
 /// Starts the cluster of `cell`.
-async fn start_cell(cell: &Cell) -> Raft<Types> {
+pub(crate) async fn start_cell(cell: &Cell) -> Raft<Types> {
     let mut config = Config { lease_reads: true, ..Config::default() };
     if !cell.snapshots {
         (config.snapshot_every_entries, config.snapshot_every_bytes) = (None, None);

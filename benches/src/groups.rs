@@ -164,6 +164,23 @@ impl Groups {
     /// If a store on disk cannot be opened.
     pub async fn measure(self) -> Result<Cost, String> {
         let raw_files_per_s = self.raw_files().await?;
+        let nodes = self.start_nodes().await?;
+        Ok(Cost { raw_files_per_s, ..self.measure_started_by(|number| create(number, &nodes)).await })
+    }
+
+    /// Starts the nodes and creates the groups. Returns the nodes, and the leader of each group.
+    pub(crate) async fn start(&self) -> Result<(Vec<MultiRaft<Types>>, Vec<Raft<Types>>), String> {
+        let nodes = self.start_nodes().await?;
+        let groups = self.start_groups(|number| create(number, &nodes)).await;
+        tokio::time::sleep(REST).await;
+        Ok((nodes, join_all(groups.iter().map(Group::leader)).await))
+    }
+
+    async fn start_groups<G, F: Future<Output = G>>(&self, start: impl Fn(u64) -> F) -> Vec<G> {
+        stream::iter(1..=self.groups).map(start).buffer_unordered(STARTED_AT_ONCE).collect().await
+    }
+
+    async fn start_nodes(&self) -> Result<Vec<MultiRaft<Types>>, String> {
         let stores = match &self.disk {
             Some(disk) => cluster::open_stores(self.nodes, disk).await?,
             None => Vec::new(),
@@ -184,7 +201,7 @@ impl Groups {
             );
             nodes.push(MultiRaft::start(parts).await.map_err(|error| error.to_string())?);
         }
-        Ok(Cost { raw_files_per_s, ..self.measure_started_by(|number| create(number, &nodes)).await })
+        Ok(nodes)
     }
 
     /// The writes in a second that raw files take, if there is a disk.
@@ -202,8 +219,7 @@ impl Groups {
     /// Measures groups that `start` starts, each with a number of its own.
     pub async fn measure_started_by<G: Group, F: Future<Output = G>>(self, start: impl Fn(u64) -> F) -> Cost {
         let (before, begun) = (usage::resident_bytes(), Instant::now());
-        let started = stream::iter(1..=self.groups).map(start).buffer_unordered(STARTED_AT_ONCE);
-        let groups: Vec<G> = started.collect().await;
+        let groups = self.start_groups(start).await;
         join_all(groups.iter().map(Group::leader)).await;
         let led_s = begun.elapsed().as_secs_f64();
         tokio::time::sleep(REST).await;

@@ -15,6 +15,7 @@
 //! - [`groups`]: what many groups in one process cost.
 //! - [`net`]: messages to two neighbours over loopback.
 //! - [`raw_file`]: the floor for logs on disk.
+//! - [`tunings`]: what each tuning gains.
 //! - [`usage`]: processor time, memory and connections of a process.
 
 // Benchmarks use the real clock and plain tasks.
@@ -27,4 +28,5 @@ pub mod line;
 pub mod load;
 pub mod net;
 pub mod raw_file;
+pub mod tunings;
 pub mod usage;

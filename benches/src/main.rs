@@ -10,6 +10,7 @@ use openraft_bench::cluster;
 use openraft_bench::groups::{Cost, Groups};
 use openraft_bench::line::Line;
 use openraft_bench::net::{self, Lane, Load, neighbours};
+use openraft_bench::tunings::Tunings;
 
 #[derive(Parser)]
 #[command(
@@ -33,6 +34,9 @@ enum Action {
         /// What to measure.
         groups: String,
     },
+    /// Measures what each tuning gains, for `benches/tunings.sh`.
+    #[command(hide = true)]
+    Tunings(Tunings),
     /// Sends messages to two neighbours over loopback, in groups and with TLS, beside bare HTTP/2 and TCP.
     Net(Net),
     /// Answers the messages of `net`.
@@ -278,6 +282,11 @@ fn main() -> ExitCode {
         Action::GroupsCell { groups } => in_runtime(async {
             let groups: Groups = serde_json::from_str(&groups).map_err(|e| format!("no groups: {e}"))?;
             println!("{}", serde_json::to_string(&groups.measure().await?).map_err(|e| e.to_string())?);
+            // What is still under way ends with the process.
+            std::process::exit(0)
+        }),
+        Action::Tunings(tunings) => in_runtime(async {
+            tunings.run().await?;
             // What is still under way ends with the process.
             std::process::exit(0)
         }),

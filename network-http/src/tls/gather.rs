@@ -38,7 +38,12 @@ impl<S> Gathering<S> {
 
     /// Notes the protocol, of which `bytes` are the first ones in one direction.
     fn is_http2(&mut self, bytes: &[u8]) -> bool {
-        *self.http2.get_or_insert_with(|| bytes.starts_with(HTTP2_PREFACE) && Tuning::GatherFrames.is_on())
+        *self.http2.get_or_insert_with(|| bytes.starts_with(HTTP2_PREFACE))
+    }
+
+    /// Whether `bytes` may be held.
+    fn gathers(&mut self, bytes: &[u8]) -> bool {
+        self.is_http2(bytes) && (Tuning::GatherFrames.is_on() || !self.held.is_empty())
     }
 }
 
@@ -73,7 +78,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gathering<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if !self.is_http2(buf) {
+        if !self.gathers(buf) {
             return Pin::new(&mut self.stream).poll_write(cx, buf);
         }
         if self.held.len() + buf.len() <= MAX_HELD_BYTES {
@@ -104,7 +109,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let first = bufs.iter().find(|buf| !buf.is_empty()).map_or(&[][..], |buf| buf);
-        match self.is_http2(first) {
+        match self.gathers(first) {
             true => self.poll_write(cx, first),
             false => Pin::new(&mut self.stream).poll_write_vectored(cx, bufs),
         }
@@ -112,7 +117,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
 
     fn is_write_vectored(&self) -> bool {
         // HTTP/2 then copies small bodies behind their heads, so that many of them come in one call.
-        self.http2 != Some(true)
+        self.http2 != Some(true) || !Tuning::GatherFrames.is_on()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -70,7 +70,6 @@ enum Commit {
 
 impl Notices {
     pub(super) fn new(heartbeat_interval: Duration, spare_lag: Duration) -> Self {
-        let spare_lag = if Tuning::SpareFollowers.is_on() { spare_lag } else { Duration::ZERO };
         Self { heartbeat_interval, spare_lag, reason: None, position: 0, commit: Commit::Told }
     }
 
@@ -156,6 +155,7 @@ impl Notices {
     /// On a busy node, spare followers wait for entries as long as for the notice of a commit.
     fn spare_lag(&self, load: Load) -> Duration {
         match load {
+            _ if !Tuning::SpareFollowers.is_on() => Duration::ZERO,
             Load::Busy if !self.spare_lag.is_zero() => self.heartbeat_interval,
             Load::Normal | Load::Busy => self.spare_lag.min(self.heartbeat_interval),
         }
