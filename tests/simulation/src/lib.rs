@@ -4,7 +4,7 @@
 //! - [`testkit`]: the same for an application's own state machine.
 //! - The other modules are those of `openraft-checkers`.
 
-// The unit tests leave out what takes long to compile and has its tests in `openraft-tests`.
+// The unit tests are built without these modules: they compile slowly, and `openraft-tests` tests them.
 #[cfg(not(test))]
 pub mod sim;
 mod survival;

@@ -214,7 +214,8 @@ impl Search {
         Situation { world, spent, ordered: !self.scope.free_links, late_arrive }
     }
 
-    /// Whether the move leads to a state that no other move leads to.
+    /// Whether the search keeps this move. It drops a sleep or a delay that had no effect, and a move that
+    /// exceeds the limit on messages under way. A move that breaks an invariant is always kept.
     fn is_worth_it(&self, before: &Situation, taken: &Move, next: &Situation) -> bool {
         if next.world.check().is_err() {
             return true;
@@ -284,7 +285,7 @@ impl Moves<'_> {
         self.moves.push(Move { steps, node, costs: costs.to_vec(), flushed: !free });
     }
 
-    /// Adds a move that says itself which writes the disk completes.
+    /// Adds a move whose own steps say which writes the disk completes.
     fn push_as_is(&mut self, node: u64, step: Step, costs: &[Cost]) {
         if costs.iter().all(|cost| self.left(*cost)) {
             self.moves.push(Move { steps: vec![step], node, costs: costs.to_vec(), flushed: false });

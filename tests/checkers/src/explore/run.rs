@@ -25,8 +25,8 @@ pub struct Outcome {
     pub scope: &'static str,
     /// The number of different states.
     pub states: usize,
-    /// The largest number of moves in a row. If the search goes by breadth, this is the distance of the
-    /// farthest state.
+    /// The largest number of moves in a row. In a breadth-first search, this is the distance of the farthest
+    /// state.
     pub depth: usize,
     /// Whether all states were visited.
     pub complete: bool,
@@ -73,10 +73,10 @@ impl fmt::Display for Outcome {
 /// The order in which states are visited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// The nearest first. Each state that was found and not visited yet takes some kilobytes of memory.
+    /// Breadth-first. Each state that was found and not visited yet takes some kilobytes of memory.
     Breadth,
-    /// The last found first. This takes hardly any memory. If an invariant is broken, a second search by
-    /// breadth finds the shortest way there.
+    /// Depth-first. This takes hardly any memory. If an invariant is broken, a second, breadth-first search
+    /// finds the shortest path to the violation.
     Depth,
 }
 
@@ -96,8 +96,8 @@ pub fn run(
 ) -> Result<Outcome, String> {
     let search = Search::new(scope)?;
     let stop = search.stop();
-    // With one thread, a search by breadth visits the states strictly by distance. So the first violation is
-    // the nearest.
+    // With one thread, a breadth-first search visits the states strictly by distance. So the first violation
+    // is the nearest.
     let checker = search.checker().threads(1).finish_when(HasDiscoveries::AnyFailures);
     match order {
         Order::Breadth => Ok(finish(scope, checker.spawn_bfs(), &stop, limit, &mut progress)),

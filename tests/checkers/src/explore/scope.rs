@@ -16,7 +16,7 @@ pub enum Cost {
     Sleep,
     /// A leader gives up the messages that are under way to a follower.
     GiveUp,
-    /// The pause after that ends.
+    /// The leader's pause after giving up messages ends, and it sends again.
     Retry,
     /// A node crashes, at any time or before its disk has completed the writes of a step. It may restart at
     /// any time.

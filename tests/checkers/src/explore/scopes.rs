@@ -14,8 +14,8 @@ pub enum Size {
     Ci,
     /// All of them together take about five minutes on two cores.
     Full,
-    /// The largest: each has together what the others have only apart. All of them take up to an hour on two
-    /// cores.
+    /// The largest: each scope combines what the smaller ones cover only separately. All of them take up to
+    /// an hour on two cores.
     Long,
 }
 

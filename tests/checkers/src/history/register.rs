@@ -229,7 +229,8 @@ impl Register {
 pub(super) struct UnstoredValues<'a> {
     /// An operation has certainly read it.
     pub(super) seen: Vec<&'a str>,
-    /// Only a compare-and-set of unknown outcome needs it, whose own value somebody may have read.
+    /// Only a compare-and-set of unknown outcome needs it, and the value which that one stores may have been
+    /// read.
     pub(super) perhaps_seen: Vec<&'a str>,
 }
 

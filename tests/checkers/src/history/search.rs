@@ -246,7 +246,7 @@ impl<'a> Search<'a> {
         self.effort = self.effort.saturating_sub(looked_at);
     }
 
-    /// What is worth trying, the best last.
+    /// The moves that are worth trying, the best one last.
     fn moves(&mut self) -> (Place, Vec<Move>) {
         let holds = self.holds;
         let value = self.register.values[holds];
@@ -299,7 +299,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Rule 4.
+    /// The optional operations that may be used next, by rule 4.
     fn optional_moves(&self) -> Vec<Move> {
         let useful = |kind: &usize| {
             let optional = &self.register.optional[*kind];
@@ -316,8 +316,8 @@ impl<'a> Search<'a> {
         (0..self.used.len()).filter(useful).map(Move::Optional).collect()
     }
 
-    /// The stores that may be next. The best last: values that come once, and of these the one that is seen
-    /// for the last time first.
+    /// The stores that may be next, the best one last. Best is a value that is stored only once, and among
+    /// these the one whose last reader was called first.
     fn stores(&self) -> Vec<u32> {
         let store = |step: &u32| match self.effect(*step) {
             Effect::Store(value) => {
@@ -349,7 +349,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Makes the best move that was not tried, going back as far as it must. `false`: there is none.
+    /// Makes the best untried move, backtracking as far as necessary. `false`: there is none.
     fn advance(&mut self) -> bool {
         let mut went_back = false;
         loop {

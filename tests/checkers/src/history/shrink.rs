@@ -28,8 +28,8 @@ pub(super) struct Part<'a> {
 /// the result.
 const EFFORT: u64 = 50_000_000;
 
-/// The first part that is tried reaches from so many returns before a point in time to so many after it. The
-/// next ones reach twice as far each.
+/// The first part that is tried spans this many returns before and after a point in time. Each further part
+/// spans twice as many.
 const AROUND: usize = 8;
 
 /// Returns a small part of `operations` that has no order. Searches near the time `at` first. If it finds
@@ -107,7 +107,7 @@ impl<'a> Piece<'a> {
 }
 
 struct Shrinker<'a> {
-    /// The rest of [`EFFORT`].
+    /// How much of [`EFFORT`] is left.
     effort: u64,
     /// The values that several operations store. There should be none. Any other value that a part of the
     /// history stores was not there before that part.
@@ -119,7 +119,7 @@ impl<'a> Shrinker<'a> {
         let operations: Vec<&Operation> = pieces.iter().map(|piece| &*piece.left).collect();
         let starts = if anything_before { self.starts(&operations) } else { vec![Start::Absent] };
         starts.into_iter().all(|start| {
-            // To prepare the search costs this much.
+            // The cost of preparing the search.
             let spent = 10 * operations.len() as u64 + 100;
             self.effort = self.effort.saturating_sub(spent);
             let effort = (self.effort / 20).max(1);
@@ -179,7 +179,7 @@ impl<'a> Shrinker<'a> {
         None
     }
 
-    /// Returns the shortest beginning that has no order. It ends with the return of an operation.
+    /// Returns the shortest prefix that has no order. It ends with the return of an operation.
     fn shortest_beginning(&mut self, whole: Vec<Piece<'a>>, anything_before: bool) -> Vec<Piece<'a>> {
         let returns = returns(&whole);
         let mut shortest = whole.clone();
@@ -196,7 +196,8 @@ impl<'a> Shrinker<'a> {
         shortest
     }
 
-    /// Returns the shortest end that has no order, and whether the register may have had any value before it.
+    /// Returns the shortest suffix that has no order, and whether the register may have had any value before
+    /// it.
     fn shortest_end(&mut self, pieces: Vec<Piece<'a>>, anything_before: bool) -> (Vec<Piece<'a>>, bool) {
         let last = |count: usize| end(&pieces, pieces[pieces.len() - count].original.call_ns);
         let mut enough = 1;

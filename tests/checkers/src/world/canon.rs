@@ -124,7 +124,7 @@ impl World {
 }
 
 impl Node {
-    /// Whether the question of this number still waits for an answer.
+    /// Whether the read index request with this number still waits for an answer.
     fn asks(&self, number: u64) -> bool {
         self.questions().any(|asked| asked == number)
     }

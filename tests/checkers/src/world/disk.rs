@@ -69,7 +69,7 @@ impl Image {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    /// What a start finds in the log store.
+    /// What a starting node finds in the log store.
     pub(super) fn found(&self) -> RestartState<u64, Address> {
         let mut leader_starts: Vec<LogId<u64>> = Vec::new();
         let mut memberships = Vec::new();

@@ -80,7 +80,7 @@ impl fmt::Display for Broken {
     }
 }
 
-/// Something that a search must reach at least once, or it has tested nothing.
+/// A goal that a search must reach at least once, to show that its scope covers this case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Goal {
     /// A node was elected.

@@ -48,7 +48,8 @@ pub enum Message {
     TimeoutNow(TimeoutNowRequest<u64>),
     /// The reply.
     TimeoutNowReply(TimeoutNowReply<u64>),
-    /// A follower's question how far it must have applied the log to serve a read, with a number.
+    /// A follower's read index request, with a number: asks how far it must have applied the log to serve a
+    /// read.
     ReadIndex(u64, ReadIndexRequest<u64>),
     /// The reply, with the same number.
     ReadIndexReply(u64, ReadIndexReply<u64>),

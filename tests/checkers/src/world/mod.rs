@@ -57,13 +57,13 @@ pub struct World {
     history: Arc<History>,
 }
 
-/// A node never has more deadlines than this in one passing of time.
+/// The most deadlines of a node that may expire while its clock is advanced once.
 const DEADLINES_MAX: usize = 10_000;
 
 /// The initial time of all clocks.
 const START: Timestamp = Timestamp::from_nanos(1_000_000_000);
 
-/// Returns a node that is about to change.
+/// Returns a node for changing: copies it if another world shares it, and clears its cached hash.
 fn open(nodes: &mut BTreeMap<u64, Arc<Node>>, id: u64) -> Option<&mut Node> {
     let node = Arc::make_mut(nodes.get_mut(&id)?);
     node.touch();

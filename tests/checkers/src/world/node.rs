@@ -47,14 +47,14 @@ enum Caller {
     Leader(u64),
     /// A read, with the number of entries that were known to be committed when it began.
     Read(String, u64),
-    /// A follower that has asked, with the number of its question.
+    /// A follower that has asked for a read index, with the number of its request.
     Reader(u64, u64),
     Transfer,
     Change,
     Initialize,
 }
 
-/// What a crash loses.
+/// The volatile state of a node, which a crash loses.
 #[derive(Clone, Debug)]
 struct Running {
     engine: Engine<u64, Address>,
@@ -65,13 +65,13 @@ struct Running {
     writes: BTreeMap<u64, Arc<Entry>>,
     /// For each leader, the last append that arrived in the order of its stream.
     streams: BTreeMap<u64, Stamp>,
-    /// The reads that wait for an answer of the leader, by the number of the question.
+    /// The reads that wait for the leader's read index, by the number of the request.
     questions: BTreeMap<u64, (String, u64)>,
-    /// The number of questions so far.
+    /// The number of read index requests so far.
     asked: u64,
     /// What the engine has told the replication tasks to send in this turn.
     replicate: Option<Replicate>,
-    /// The last known state of the engine. What differs from it is worth a note.
+    /// The last known state of the engine. Each change from it is written to the notes.
     seen: NotedState,
     /// The membership in force, and the one before if the last step has changed it.
     in_force: Arc<Members>,
@@ -84,7 +84,7 @@ struct Replicate {
     heartbeat: Option<u64>,
 }
 
-/// No node asks more questions than this between two starts.
+/// No node sends more read index requests than this between two starts.
 const ASKED_MAX: u64 = 1_000_000;
 /// How long followers rest if the leader asks them to.
 const REST: Duration = Duration::from_secs(120);
@@ -114,7 +114,7 @@ pub struct Node {
     fingerprint: OnceLock<u64>,
 }
 
-/// The part of the state that is worth a note when it changes.
+/// The part of the state whose changes are written to the notes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NotedState {
     role: Option<ServerState>,
@@ -211,7 +211,7 @@ impl Node {
         self.running.iter().flat_map(|running| running.tasks.iter().map(|(id, task)| (*id, task)))
     }
 
-    /// The numbers of the questions that wait for an answer of the leader.
+    /// The numbers of the read index requests that wait for the leader's answer.
     pub(super) fn questions(&self) -> impl Iterator<Item = u64> {
         self.running.iter().flat_map(|running| running.questions.keys().copied())
     }

@@ -1,8 +1,8 @@
 //! The leader's replication task for one follower. It uses the engine's real [`Sender`], a log in memory, and
 //! messages that whoever drives the world delivers.
 //!
-//! What `line_rate_loop` does with streams and futures, this task does with numbers: it finds the message to
-//! which a reply belongs, and notices replies that arrive out of order.
+//! Where `line_rate_loop` uses streams and futures, this task numbers its messages. By the numbers it matches
+//! each reply to its message, and notices replies that arrive out of order.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -266,7 +266,7 @@ impl Task {
     pub(super) fn on_snapshot_reply(&mut self, stamp: Stamp, reply: &SnapshotReply<u64>, now: Timestamp) {
         if self.snapshot.is_some_and(|(number, _)| number == stamp.number) {
             self.snapshot = None;
-            // The sender has noted that it cannot trust this reply.
+            // An error needs no handling here: the sender has already noted that it cannot trust the reply.
             let _ = self.sender.on_snapshot_reply(now, reply);
         }
     }

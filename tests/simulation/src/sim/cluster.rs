@@ -25,8 +25,8 @@ use super::subject::Subject;
 use super::tasks::{Process, start};
 use crate::survival::survives;
 
-/// A node that must get a snapshot of another member may wait so long for it, in virtual time. Then its start
-/// is ended, and it is started again later.
+/// How long a starting node may wait for another member's snapshot, in virtual time. After that its start is
+/// aborted, and it is started again later.
 const LONGEST_START: Duration = Duration::from_secs(5);
 
 /// The handle of a running node, with its state, for clients.
@@ -386,8 +386,7 @@ async fn start_group<C: RaftTypeConfig>(
     heartbeats_per_second: u32,
 ) -> Result<Raft<C>, StartError<C>> {
     let budget = SharedBudget::new(parts.config.memory_budget_bytes);
-    // There is one ticket for all campaigns of the node. If the core ever lost it, the node could not lead
-    // again.
+    // The node has only one campaign ticket, so a core that leaked it could never lead again.
     let sleepers = Sleepers::with_limits(parts.env.clone(), 1, heartbeats_per_second);
     Raft::start_group(parts, &budget, &sleepers).await
 }

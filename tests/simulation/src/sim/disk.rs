@@ -172,7 +172,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         self.lock().full_until.is_some_and(|until| until > virtual_now())
     }
 
-    /// Like [`is_full`](Self::is_full), for a write that needs space now. Counts it.
+    /// Like [`is_full`](Self::is_full), for a write that needs space now. Counts a full disk for the
+    /// coverage.
     pub(super) fn has_no_space(&self) -> bool {
         let full = self.is_full();
         if full {
@@ -247,8 +248,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> SimDisk<C> {
         self.lock().damaged_snapshot = Some(end);
     }
 
-    /// Notes that the state machine has a new snapshot with the entries before index `end`. It replaces no
-    /// snapshot with more.
+    /// Notes that the state machine has a new snapshot with the entries before index `end`. A damaged
+    /// snapshot that covers more entries is not replaced, and stays damaged.
     pub(super) fn has_snapshot(&self, end: u64) {
         let mut state = self.lock();
         state.damaged_snapshot = state.damaged_snapshot.filter(|damaged| *damaged > end);
@@ -337,8 +338,8 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftLogStorage<C> for Si
     }
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
-        // Each store that loses something here reports it itself. So a mark from the engine would put a sound
-        // node out of service.
+        // A simulated store reports its own losses. So if the engine marks a vote as set back or
+        // contradicted, it would put a sound node out of service.
         if vote.is_set_back() || vote.is_contradicted() {
             self.disk.observer.fail(format!("{} has a sound log, and saves {vote:?}", self.disk.replica));
         }

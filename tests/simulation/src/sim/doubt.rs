@@ -1,5 +1,5 @@
-//! Asks each deposed leader for a read. It must not serve one from the moment on in which another node leads.
-//! The clients ask a deposed leader too rarely to test this.
+//! Asks each deposed leader for a read, which it must not serve once another node leads. The clients ask a
+//! deposed leader too rarely to test this.
 
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -97,7 +97,7 @@ impl<S: Subject> Cluster<S> {
                 self.pause(id, Duration::from_millis(millis), false);
             }
             Kind::Suspend { millis } => {
-                // A suspended clock exceeds every bound.
+                // A suspended clock exceeds any drift bound, so only runs that allow this suspend nodes.
                 if !matches!(self.settings.drift, Drift::Beyond(_)) {
                     return false;
                 }
@@ -161,8 +161,8 @@ impl<S: Subject> Cluster<S> {
         true
     }
 
-    /// Damages a record on each member, of another entry each time, and restarts all of them. So each damaged
-    /// entry is whole on all other members.
+    /// Damages the record of a different entry on each member, and restarts all of them. So each damaged
+    /// entry is intact on all other members.
     async fn rot_everywhere(&mut self) -> bool {
         let Some(newest) = self.newest_membership() else { return false };
         let members = newest.membership.nodes();

@@ -42,8 +42,8 @@ pub(super) struct Seen {
 struct Store {
     submitted: Image,
     durable: Image,
-    /// What was durable before the store, which is set back, dropped a log that ended before its snapshot. A
-    /// leader may still count what it had acknowledged.
+    /// The durable log as it was before this store, which is set back, dropped it because it ended before the
+    /// snapshot. A leader may still count the entries that the store had acknowledged.
     dropped: Option<Image>,
     snapshot: Option<LogId<u64>>,
     /// The last known state of its node, since the node started.
@@ -102,7 +102,7 @@ pub(super) struct Invariants {
     /// The same, if that membership is a joint one.
     joint: Option<LogId<u64>>,
     applied: Vec<Applied>,
-    /// The log ids of the memberships among them, by their indexes.
+    /// The log ids of the applied memberships, by index.
     applied_memberships: BTreeMap<u64, LogId<u64>>,
     /// The index at which each proposal was applied.
     places: BTreeMap<u64, u64>,
@@ -215,11 +215,11 @@ impl Invariants {
                     before = Some(entry.log_id);
                 }
             }
-            // Its log is shorter than its image, and may end before its snapshot.
+            // The log of a store that is set back is shorter than its image, and may end before its snapshot.
             Write::Truncate(_) if self.set_back.contains(&replica) => {}
             Write::Truncate(since) => {
                 // Entries that a snapshot covers may be removed. If the log does not have the snapshot's last
-                // entry, all of it is.
+                // entry, the whole log is removed.
                 let first = (*since).max(store.snapshot.next_index());
                 let lost = store.submitted.at(first).map(|entry| entry.log_id);
                 if first == *since {
@@ -606,7 +606,7 @@ impl Invariants {
         });
     }
 
-    /// Notes that a client was told at last that its write was certainly not proposed.
+    /// Notes that the final answer to a client was that its write was certainly not proposed.
     pub(super) fn refused(&mut self, payload: u64) {
         let place = self.places.get(&payload).copied();
         self.coverage.count(Reached::WriteRefused);

@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Link<C> {
     }
 
     /// Like [`call`](Self::call), for requests with large answers. They arrive at most once, and no invariant
-    /// is about them.
+    /// checks them.
     async fn ask<T>(
         &self,
         within: Duration,

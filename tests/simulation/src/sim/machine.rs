@@ -153,7 +153,7 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftStateMachine<C> for 
     }
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<C>>> {
-        // Without it, the network has to wait for the state machine.
+        // Without this access, the network has to wait for the state machine.
         let inner = self.inner.snapshot_access().filter(|_| self.open_snapshots)?;
         Some(Arc::new(Access { inner, watch: self.watch.clone() }))
     }

@@ -1,4 +1,4 @@
-//! Is told of every event of a run, writes it to the trace, and checks the invariants after each step.
+//! Receives every event of a run, writes it to the trace, and checks the invariants after each step.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -109,7 +109,7 @@ impl Observer {
         self.lock().nodes.insert(replica, Watched { look, membership, may_fail: false });
     }
 
-    /// Checks a node that has ended for the last time. Returns the membership that was in force on it.
+    /// Checks a node one last time after it has ended. Returns the membership that was in force on it.
     pub(super) fn unwatch(&self, replica: Replica<u64>) -> Option<Stated> {
         let mut inner = self.lock();
         inner.check_changed();
@@ -160,7 +160,7 @@ impl Observer {
         self.step(Event::Note(words));
     }
 
-    /// Asks the invariants, or tells them what has happened.
+    /// Gives access to the invariants, to query them or to report an event.
     pub(super) fn invariants<T>(&self, tell: impl FnOnce(&mut Invariants) -> T) -> T {
         let mut inner = self.lock();
         let told = tell(&mut inner.invariants);

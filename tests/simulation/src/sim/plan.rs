@@ -13,8 +13,8 @@ pub(super) enum Kind {
     Crash,
     /// The process dies after this many more steps of its tasks, so possibly between two parts of one action.
     CrashWithin(u32),
-    /// Restarts at once. If the node has forgotten a promise, the election for which it gave the promise is
-    /// still under way.
+    /// The node crashes and restarts at once, so that an election for which it gave a promise is still under
+    /// way. This shows whether it has forgotten the promise.
     CrashAndBack,
     Start,
     Isolate,
@@ -25,7 +25,7 @@ pub(super) enum Kind {
     Partition {
         both: bool,
     },
-    /// The leader loses its links to a minority, and this much later those to all others. So an election
+    /// The leader loses its links to a minority, and after this delay its links to all others. So an election
     /// begins while part of its lease is left.
     Forsaken {
         millis: u64,

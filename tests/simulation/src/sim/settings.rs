@@ -13,9 +13,9 @@ const NODE_SPREAD_PERCENT: u64 = 35;
 /// How much the clocks differ in speed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Drift {
-    /// At most by the configured bound, in millionths. Lease reads must be right.
+    /// At most by the configured bound, in millionths. Lease reads must be correct.
     Within(u32),
-    /// By more than the bound, and machines may be suspended. All but lease reads must be right.
+    /// By more than the bound, and machines may be suspended. Everything but lease reads must be correct.
     Beyond(u32),
 }
 
@@ -49,15 +49,15 @@ pub(super) struct Settings {
     pub(super) weather: Weather,
     /// One time in this many, a task that could run lets other tasks run first. 0: never.
     pub(super) yield_one_in: u32,
-    /// The limit of a node whose group may rest. With a low one, the group behaves as if the node had many
-    /// busy groups.
+    /// The heartbeat limit of a node whose group may rest. With a low one, the group behaves as if the node
+    /// had many busy groups.
     pub(super) heartbeats_per_second: u32,
     base: Config,
 }
 
 impl Settings {
     pub(super) fn draw(rng: &mut SmallRng) -> Self {
-        // A wide bound only for clocks that keep it: no clock of this simulation could exceed it.
+        // Only runs whose clocks keep the bound get a wide one: no simulated clock could exceed a wide bound.
         let (kept, wide) = (rng.random_bool(0.75), rng.random_bool(0.5));
         let bound = rng.random_range(if kept && wide { 200_000..700_000 } else { 10_000..200_000 });
         let drift = if kept { Drift::Within(bound) } else { Drift::Beyond(bound) };
@@ -86,7 +86,7 @@ impl Settings {
             purge_pin_bytes: rng.random_range(0..60) * 150,
             // The invariants are checked after each step, with the metrics of the nodes.
             metrics_interval_ms: 0,
-            // Drawn from another value, so that older seeds keep their other settings.
+            // Derived from `bound`: a draw of its own would change the other settings of existing seeds.
             rest_ms: (bound % 2 == 0).then_some(3_000),
             replication: ReplicationConfig::default(),
             ..Config::default()
@@ -100,7 +100,7 @@ impl Settings {
         };
         let yield_one_in = [0, 2, 4, 4, 8][rng.random_range(0..5)];
         let clients = rng.random_range(3..8);
-        // Drawn from another value, as above.
+        // Derived from `bound`, for the same reason.
         let sessions = bound / 2 % 2 == 0;
         let heartbeats_per_second = [1_000, 1_000, 25, 1][(bound / 4 % 4) as usize];
         Self {

@@ -126,8 +126,8 @@ impl<S: Subject> Client<S> {
         }
     }
 
-    /// Chooses a node, mostly one that says it leads. If two nodes say so, it may be either of them: the
-    /// deposed leader is the interesting one.
+    /// Chooses a node, mostly one that says it leads. If two nodes say so, either may be chosen, so that the
+    /// deposed leader gets requests too.
     fn door(&self) -> Option<Door<S>> {
         let doors = self.shared.doors.lock().unwrap_or_else(PoisonError::into_inner);
         let leads = |door: &&Door<S>| door.0.metrics().borrow().state == ServerState::Leader;

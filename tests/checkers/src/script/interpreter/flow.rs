@@ -9,7 +9,7 @@ use crate::script::select::{Selector, link};
 /// The clocks advance in steps of this length, so that all nodes act in turns.
 const TIME_STEP: Duration = Duration::from_millis(10);
 
-/// If a cluster still has something to do after so many rounds, it will never end.
+/// A cluster that still has work after this many rounds is assumed never to stabilise.
 const ROUNDS_MAX: usize = 10_000;
 
 /// Whether a message that arrives or is lost gets a line in the output.

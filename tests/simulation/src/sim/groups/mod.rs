@@ -91,7 +91,7 @@ async fn simulate(options: &Options) -> Result<Report, Box<Failure>> {
 
     nodes.router.heal();
     nodes.router.set_faults(|_: &_| Fate::Deliver);
-    // Nodes that have left a group may have to repeat that.
+    // Gives nodes that have left a group time to repeat their leave requests.
     sleep(Duration::from_secs(60)).await;
     for id in nodes.ids() {
         nodes.stop(id).await;

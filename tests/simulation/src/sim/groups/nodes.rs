@@ -27,7 +27,7 @@ pub(super) struct Nodes {
     pub(super) router: MemRouter<Types>,
     stores: BTreeMap<u64, MemGroups<Types>>,
     lives: Mutex<BTreeMap<u64, Life>>,
-    /// Held by who starts nodes or changes the store of a stopped one.
+    /// Held while a node is started, or the store of a stopped one is changed.
     workshop: tokio::sync::Mutex<()>,
     /// Whether the nodes ask each other before they create a group.
     asks_members: bool,
@@ -125,7 +125,7 @@ impl Nodes {
         states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
-    /// Ends a node, takes from its store all that it has of a group, and starts it again.
+    /// Stops a node, deletes the data of a group from its store, and starts it again.
     pub(super) async fn wipe(&self, id: u64, group: u64) {
         let _workshop = self.workshop.lock().await;
         self.stop(id).await;
@@ -175,9 +175,9 @@ impl Nodes {
             parts.members = Arc::new(move || Some(ids.iter().map(|id| (*id, address(*id))).collect()));
         }
         (parts.env, parts.spread_leaders) = (env.clone(), true);
-        // There are fewer tickets than groups, so that some groups always wait to campaign.
+        // There are fewer campaign tickets than groups, so that some groups always wait to campaign.
         parts.campaigns_at_once = 1 + (id % 2) as usize;
-        // Some nodes are always above their limit, some now and then, and some never.
+        // Some nodes always exceed their limit on heartbeats, some now and then, and some never.
         parts.heartbeats_per_second = [1, 25, 1_000][(offset % 3) as usize];
         parts.version = Arc::new(|| ClusterVersion::NEWEST);
         (parts.config.seed, parts.config.snapshot_every_entries) = (self.chance.draw(Rng::random), None);

@@ -14,7 +14,7 @@ use super::operator::{GroupHistory, PATIENCE};
 
 /// The numbers that are written to twins begin here. No group gets as many writes.
 const FOREIGN: u64 = 1 << 40;
-/// After this time, no request to leave that the operator has made is under way any more.
+/// After this time, none of the operator's leave requests is still under way.
 const LATEST_REQUEST: Duration = Duration::from_secs(20);
 
 /// The id of the group with this number of which the store of the node has a replica.
@@ -27,8 +27,8 @@ fn has_twin(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool 
     recorded_id(nodes, id, group).is_some_and(|recorded| Some(recorded) != history.id)
 }
 
-/// Lets the node lose its replica, if the group can bear that, and call `lead`. Writes to the twin, if there
-/// is one then.
+/// Wipes the node's replica, if the group can tolerate that, and calls `lead` on the node. If that creates a
+/// twin, writes to it.
 pub(super) async fn create(nodes: &Nodes, group: u64, id: u64, history: &mut GroupHistory) {
     sleep(LATEST_REQUEST).await;
     if can_lose(nodes, group, id, history).await
@@ -42,7 +42,7 @@ pub(super) async fn create(nodes: &Nodes, group: u64, id: u64, history: &mut Gro
     nodes.observer.note(format!("group {group} has a twin on n{id}"));
     let writes = async move {
         for number in FOREIGN..FOREIGN + 10 {
-            // Nobody asks for the state of a twin.
+            // The result is ignored: no check reads the state of a twin.
             let _ = twin.client_write(super::change(Action::Put(number.to_string()))).await;
         }
     };
