@@ -42,7 +42,7 @@ impl Brake {
         self.0.send_replace(BrakeState::InstallHeld);
     }
 
-    /// Goes on.
+    /// Lets the state machine continue.
     pub fn release(&self) {
         self.0.send_replace(BrakeState::Free);
     }
@@ -57,7 +57,7 @@ impl Brake {
         self.0.send_replace(BrakeState::PanicsOnce);
     }
 
-    /// What each batch applied so far weighed.
+    /// The size of each batch that was applied so far.
     pub fn batches(&self) -> Vec<u64> {
         self.1.lock().clone()
     }

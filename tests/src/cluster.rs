@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::brake::{Brake, Braked};
 
 openraft_adapters::declare_raft_types!(
-    /// Writes are names; the reply is how many came before.
+    /// Each write is a name. Its reply is the number of names written before it.
     pub Names: D = String, R = u64
 );
 

@@ -46,13 +46,13 @@ fn append(term: u64, prev: LogId<u64>, name: &str) -> AppendEntriesRequest<Names
     AppendEntriesRequest { header, entries: EntryRange::from_entries(vec![entry]) }
 }
 
-/// Lets the core take what it was sent.
+/// Lets the core process what it was sent.
 async fn settle() {
     Env::tokio().sleep(Duration::from_millis(1)).await;
 }
 
-/// Merged, the two entries would be one write behind the vote, and the vote's completion would confirm an
-/// entry that is not on the disk.
+/// If the core merged the two entries, they would be one write after the vote, and the vote's completion
+/// would confirm an entry that is not on the disk.
 #[tokio::test(start_paused = true)]
 async fn appends_of_two_leaders_in_one_turn_are_two_writes_with_the_vote_between_them() {
     let disk = MemDisk::held();

@@ -1,4 +1,4 @@
-//! JSON that the clients of raft-kv are answered.
+//! The JSON answers that clients of raft-kv receive.
 
 #![no_main]
 

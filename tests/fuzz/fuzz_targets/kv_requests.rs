@@ -1,4 +1,4 @@
-//! Paths and query strings that raft-kv is asked.
+//! Paths and query strings of requests to raft-kv.
 
 #![no_main]
 

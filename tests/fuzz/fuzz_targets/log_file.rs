@@ -1,4 +1,4 @@
-//! A start on any bytes as a segment's file.
+//! Opens the log store with arbitrary bytes as a segment file.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A start on records with correct checksums and any content.
+//! Opens the log store on records with correct checksums and arbitrary content.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! The file that says whose a directory is.
+//! The marker file, which names the owner of a directory.
 
 #![no_main]
 

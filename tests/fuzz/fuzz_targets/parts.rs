@@ -1,4 +1,4 @@
-//! Manifests of snapshots and memberships, cut over parts.
+//! Manifests of snapshots and memberships, split into parts.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Stored records of entries, cut over parts.
+//! Stored records of entries, split into parts.
 
 #![no_main]
 

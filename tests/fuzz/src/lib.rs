@@ -3,7 +3,7 @@
 
 use openraft_hostile::Decoder;
 
-/// The decoders, and with each name its fuzz target.
+/// All decoders. Each has a fuzz target of the same name.
 pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
     [
         openraft_adapters::fuzzing::DECODERS,

@@ -65,7 +65,7 @@ fn listed(decoder: &Decoder) {
     assert!(page.contains(&format!("| `{name}` |")), "{name} has no line in {PAGE}");
 }
 
-/// [`feed_all`] of one.
+/// Like [`feed_all`], for one decoder.
 ///
 /// # Panics
 /// As [`feed_all`].

@@ -10,11 +10,11 @@ const LONGEST: usize = 16 * 1024;
 /// One change of an input. Places are fractions of its length, so that each fits an input of any length.
 #[derive(Clone, Debug)]
 pub enum Mutation {
-    /// One bit is another.
+    /// Flips one bit.
     Flip(Index, u8),
-    /// One byte is another.
+    /// Replaces one byte.
     Set(Index, u8),
-    /// It ends there.
+    /// Truncates the input at this position.
     Cut(Index),
     /// Removes the bytes between two positions.
     Remove(Index, Index),

@@ -2,7 +2,7 @@
 
 use crate::{Cut, Decoder, feed};
 
-/// A length of one byte, so many bytes, and their sum.
+/// A correct decoder for a one-byte length, that many bytes, and a checksum.
 fn checked(input: &[u8]) -> Result<Vec<u8>, String> {
     let (length, rest) = input.split_first().ok_or("no length")?;
     match rest.split_last() {
@@ -13,7 +13,7 @@ fn checked(input: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Changes with every single bit.
+/// A checksum that changes if any single bit is flipped.
 fn sum_of(length: u8, content: &[u8]) -> u8 {
     content.iter().fold(length, |sum, byte| sum.rotate_left(1) ^ byte)
 }
@@ -41,7 +41,7 @@ fn a_good_decoder_passes() {
     feed(&GOOD);
 }
 
-/// As happens while a failing input is made shorter.
+/// This happens while a failing input is shrunk.
 #[test]
 fn a_decoder_may_panic_many_times_in_a_row() {
     let decoder = Decoder { decode: |_| std::panic::resume_unwind(Box::new("flawed")), ..GOOD };

@@ -32,7 +32,7 @@ fn main() -> ExitCode {
 
 fn watch(arguments: &Arguments) -> Result<bool, String> {
     let dir = tempfile::Builder::new().prefix("raft-growth-").tempdir().map_err(|error| error.to_string())?;
-    // As the system names the files that a process has open.
+    // The system names a process's open files by their canonical paths.
     let path = dir.path().canonicalize().map_err(|error| error.to_string())?;
     let result = openraft_tests::growth::run(&arguments.graph, &path, Duration::from_secs(arguments.seconds));
     if result != Ok(true) {

@@ -95,7 +95,7 @@ fn options(arguments: &Arguments, seed: u64, faults: &Chosen) -> Options {
 /// A seed and how its run ended.
 type SeedResult = (u64, Result<Report, Box<Failure>>);
 
-/// Runs every seed, or as many as come before the first that fails; their reports in order.
+/// Runs the seeds until one fails. Returns the reports in the order of their seeds, and the failure.
 fn run_all(arguments: &Arguments, faults: &Chosen) -> (Vec<Report>, Option<Box<Failure>>) {
     let seeds = arguments.seeds.clone();
     let next = AtomicU64::new(seeds.start);

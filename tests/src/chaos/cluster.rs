@@ -214,12 +214,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL, and waits until the process is gone.
     pub(super) fn kill(&self, id: u64) {
         self.node(id).child = None;
     }
 
-    /// SIGTERM, and waits until the node has ended by itself, in order.
+    /// Sends SIGTERM, and waits until the node has shut down cleanly.
     ///
     /// # Errors
     /// If it cannot be told to stop.
@@ -326,7 +326,7 @@ impl Cluster {
     /// Waits for the exit of a node that must refuse to start. Returns the last line of its log.
     ///
     /// # Errors
-    /// If it runs on.
+    /// If it keeps running.
     pub(crate) fn refused(&self, id: u64, patience: Duration) -> Result<String, String> {
         self.node(id).may_end = true;
         let ended = poll_within(patience, || (!self.runs(id)).then(|| self.last_log_line(id)));
@@ -416,7 +416,7 @@ impl Cluster {
     /// Waits until node `id` is a voter that serves. Starts it again if it has exited for an expected reason.
     ///
     /// # Errors
-    /// Why it is not, after `within`, or when `given_up` says so.
+    /// Why it is not such a voter, once `within` has passed or `given_up` returns `true`.
     pub(crate) fn wait_ready(
         &self,
         id: u64,

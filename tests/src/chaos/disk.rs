@@ -10,12 +10,12 @@ use super::shell;
 /// The device name of these file systems. The id of the process that made them is appended.
 const DEVICE: &str = "raft-chaos-";
 
-/// What a disk writes at once.
+/// The size of a disk block, in bytes.
 const BLOCK: usize = 4096;
 /// The bytes at the beginning of each log segment that are never damaged.
 const HEAD: usize = 4 * BLOCK;
 
-/// Its file system, if it has one, is taken away when it is dropped.
+/// The disk of a node. Its file system, if it has one, is unmounted when this is dropped.
 #[derive(Debug)]
 pub struct Disk {
     root: PathBuf,
@@ -65,7 +65,7 @@ impl Disk {
         self.root.join("filling")
     }
 
-    /// Leaves no room.
+    /// Fills the disk completely.
     pub(super) fn fill(&self) -> io::Result<()> {
         assert!(self.limited, "only a disk with a size can be filled");
         let mut file = File::create(self.filling())?;
@@ -84,10 +84,10 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space that was filled.
     pub(super) fn free(&self) -> io::Result<()> {
-        // Emptied first: a process that another thread has just forked may hold the file for a moment longer,
-        // and with it its room.
+        // Truncate the file first: a process that another thread has just forked may keep it open for a
+        // moment, and its space would stay in use.
         let emptied = File::options().write(true).open(self.filling()).and_then(|file| file.set_len(0));
         match emptied.and_then(|()| fs::remove_file(self.filling())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -95,12 +95,13 @@ impl Disk {
         }
     }
 
-    /// Changes a byte that was written to a snapshot or to the log, and says which. `place`, below 1,000,
-    /// decides on it. The node must not run.
+    /// Changes a byte that was written to a snapshot or to the log, and returns a description of it. `place`,
+    /// below 1,000, selects the byte. The node must not run.
     pub(super) fn damage(&self, files: DataFiles, place: usize) -> io::Result<String> {
         let (directory, first) = match files {
             DataFiles::Snapshots => ("snapshots", 0),
-            // A segment begins with what is known of all groups, and no other segment has that.
+            // Skip the head of a segment: it has the state of all groups, of which no other segment has a
+            // copy.
             DataFiles::Log => ("log", HEAD),
         };
         let mut places = Vec::new();

@@ -29,7 +29,7 @@ const CHANGE_ATTEMPTS: u32 = 8;
 /// The least number of members.
 const MIN_MEMBERS: usize = 3;
 
-/// A fault that was really made.
+/// A fault that was injected.
 #[derive(Clone, Debug)]
 pub struct Inflicted {
     /// What it was.
@@ -66,7 +66,7 @@ struct FaultsState {
 /// The nodes for a drawn fault, chosen when it begins.
 struct Plan {
     kind: Kind,
-    /// What it disturbs.
+    /// The affected nodes.
     nodes: Vec<u64>,
     /// Further nodes that it may need, in the order in which it takes them.
     others: Vec<u64>,
@@ -349,12 +349,12 @@ impl<'a> Inflictor<'a> {
             cluster.kill(id);
             cluster.start(id)?;
         }
-        // From here on it counts: it may have been admitted even if it is not ready in time.
+        // It counts as a member from here on: it may have been admitted even if it is not ready in time.
         cluster.note_added(id);
         Ok(())
     }
 
-    /// A member is removed; once that is certain it loses its directory.
+    /// Removes a member, and deletes its directory once the removal is certain.
     fn remove(&self, draw: &Draw, id: u64) -> Result<(), String> {
         let mut last = String::new();
         for _ in 0..CHANGE_ATTEMPTS {

@@ -18,9 +18,9 @@ pub const VALUE_BYTES: usize = 128;
 pub struct Kind {
     /// How its results are named.
     pub name: &'static str,
-    /// Of a hundred operations.
+    /// The share of each kind of operation, in percent.
     pub mix: &'static str,
-    /// How fresh reads are, all of them linearizable.
+    /// The consistency option of its reads. All those used here are linearizable.
     pub consistency: &'static str,
 }
 
@@ -41,7 +41,7 @@ pub struct Load {
     log: PathBuf,
 }
 
-/// How much of it.
+/// The amount of load.
 #[derive(Clone, Copy, Debug)]
 pub struct Amount {
     /// How many clients each process has.
@@ -113,8 +113,8 @@ impl Load {
     }
 }
 
-/// Some seconds of large values, of which nothing is recorded: about 20 MB more in every log, so that every
-/// store needs more room than it had.
+/// Writes large values for some seconds, without recording a history. This adds about 20 MB to every log, so
+/// that every store needs more space than it had.
 ///
 /// # Errors
 /// If the process could not be run. Unanswered writes are no error.

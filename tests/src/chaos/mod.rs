@@ -41,7 +41,7 @@ pub fn clock_ns() -> u64 {
     ns + nanos(instant.elapsed())
 }
 
-/// Centuries fit.
+/// A duration in nanoseconds. A `u64` holds centuries of them.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

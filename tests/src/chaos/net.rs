@@ -64,7 +64,7 @@ impl Network {
         }
     }
 
-    /// A command that runs `program` at `place`; the process is the program's own.
+    /// A command that runs `program` at `place`. The child process is the program itself, not a wrapper.
     pub(super) fn command(&self, place: Place, program: &str) -> Command {
         match self {
             Self::Namespaces(namespaces) => {
@@ -81,7 +81,7 @@ impl Network {
         matches!(self, Self::Namespaces(_))
     }
 
-    /// From now on nothing that one of `from` sends reaches `to`. Cuts add up: each is undone once.
+    /// Drops everything that any of `from` sends to `to`. Cuts are counted: each must be undone separately.
     pub(super) fn cut(&self, from: &[Place], to: Place) -> Result<(), String> {
         self.filter("-A", from, to)
     }
@@ -148,7 +148,7 @@ impl Namespaces {
             shell::run(&format!("ip -n {name} addr add {address}/24 dev eth0"))?;
             shell::run(&format!("ip -n {name} link set eth0 up"))?;
             shell::run(&format!("ip -n {name} link set lo up"))?;
-            // Whether links can be cut here is found out now, not at the first cut.
+            // Check now whether this machine can cut links, not at the first cut.
             shell::run(&format!("ip netns exec {name} iptables -w 10 -L INPUT -n"))?;
         }
         Ok(())

@@ -73,7 +73,7 @@ struct Observations {
     notes: Vec<String>,
 }
 
-/// Runs it. `interrupted` ends it early; there is no verdict then.
+/// Carries out a run. `interrupted` ends it early, without a verdict.
 ///
 /// # Errors
 /// If it cannot be run, or was interrupted.

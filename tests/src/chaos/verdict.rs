@@ -35,7 +35,7 @@ pub fn read_histories(paths: &[PathBuf]) -> Result<Vec<Operation>, String> {
 /// acknowledged before.
 ///
 /// # Errors
-/// If it does not give them.
+/// If the node does not return the keys.
 pub fn final_reads(
     cluster: &Cluster,
     id: u64,
@@ -63,7 +63,7 @@ pub fn final_reads(
         .collect())
 }
 
-/// The name of a value of [`VALUE_BYTES`], or all of it where it is cut or damaged.
+/// A value of [`VALUE_BYTES`] without its padding. A truncated or damaged value is returned unchanged.
 fn value_name(value: &str) -> String {
     let name = value.trim_end_matches('.');
     if value.len() == VALUE_BYTES && !name.contains('.') { name.to_owned() } else { value.to_owned() }

@@ -78,7 +78,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// One that was healed in the second `healed` and felt until the second `end`.
+    /// A fault that was undone at the second `healed`, and whose nodes served again at the second `end`.
     fn fault(begin: u64, healed: u64, end: u64) -> Inflicted {
         let [begin_ns, healed_ns, end_ns] = [begin, healed, end].map(|second| second * SECOND);
         Inflicted { kind: Kind::Kill, what: String::new(), begin_ns, healed_ns, end_ns }
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(unexplained(&[]), 40);
         assert_eq!(unexplained(&[fault(1, 2, 60), fault(55, 56, 57)]), 40);
         assert_eq!(unexplained(&[fault(5, 60, 60)]), 0);
-        // From 12 to 20 and from 30 to 35, some of it twice.
+        // Faults are active from 12 to 20 and from 30 to 35. The overlap counts once.
         assert_eq!(unexplained(&[fault(12, 20, 50), fault(13, 15, 15), fault(30, 35, 50)]), 27);
     }
 }

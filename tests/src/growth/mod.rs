@@ -19,7 +19,8 @@ use openraft_test_support::http;
 use openraft_test_support::process::Process;
 use usage::{Trend, Usage};
 
-/// More than a partition has replicas, so that groups have other members than the cluster.
+/// The number of nodes. It exceeds the replicas of a partition, so that the members of a group differ from
+/// those of the cluster.
 const NODES: u64 = 5;
 
 /// How many vertices there are: some in every partition.
@@ -135,7 +136,8 @@ impl Node {
         Ok(Usage { tasks: metrics.lines().find_map(|line| line.strip_prefix(TASKS)?.parse().ok()), ..usage })
     }
 
-    /// The answer to a request, on a connection of its own: what a connection leaves behind must show too.
+    /// Sends a request and returns the answer. Each uses a new connection, so that leaks per connection show
+    /// too.
     fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
         let request =
             http::encode(&self.address, method, path, &["content-type: application/json"], body.as_bytes());

@@ -20,9 +20,10 @@ pub(super) struct Usage {
     /// Its own memory, without files that are mapped.
     pub(super) memory_kib: u64,
     pub(super) threads: u64,
-    /// Those of its runtime, if it shows them.
+    /// The tasks of its runtime, if it reports them.
     pub(super) tasks: Option<u64>,
-    /// Without one for each file in its directory, because a log that grows has more segments.
+    /// Its open descriptors, less one for each file in its directory, because a growing log has more
+    /// segments.
     pub(super) descriptors: u64,
 }
 
@@ -114,7 +115,7 @@ impl fmt::Display for Change {
 mod tests {
     use super::*;
 
-    /// What grows in 900 seconds, with this many writes in each.
+    /// The quantities that grow over 900 seconds, with this many writes per second.
     fn grown(writes: u64, at: impl Fn(u64) -> Usage) -> Vec<&'static str> {
         let trend = Trend((0..900).map(|second| (at(second), second * writes)).collect());
         trend.changes().unwrap().into_iter().filter(Change::is_growth).map(|change| change.what).collect()

@@ -58,7 +58,7 @@ const ADAPTERS: &str = "openraft-adapters";
 
 /// Many groups on one node.
 const MULTI: &str = "openraft-multi";
-/// Its code, and what in the core is for many groups only.
+/// The code of that package, and the parts of the core that serve only many groups.
 const GROUPS: &[&str] =
     &["multi-raft/", "openraft-core/src/host/tickets.rs", "openraft-core/src/core/campaign.rs"];
 
@@ -155,7 +155,7 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "groups",
         what: "groups of three nodes in memory, on virtual time (`multi-raft/tests`)",
-        // One of them measures the memory of idle nodes, over the real network.
+        // One of these tests measures the memory of idle nodes, over the real network.
         runs: &[GROUPS[0], GROUPS[1], GROUPS[2], "network-http/src/client/connect.rs"],
         programs: &[unit(MULTI, &[]), test(MULTI, "groups", &[])],
         limit: Duration::from_secs(60),
@@ -272,8 +272,8 @@ pub struct Executable {
 const BUILT_TOGETHER: &[&[&str]] =
     &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP]];
 
-/// Cargo builds the programs of a package, with the same features, along with the tests that it has in files
-/// of their own. This is one such test.
+/// Cargo builds a package's binaries, with the same features, whenever it builds one of its integration
+/// tests. This test is built to get the binaries.
 const BESIDE_THE_PROGRAMS: &str = "scenarios";
 
 /// Builds what `checks` run.
@@ -352,8 +352,8 @@ fn executables(messages: &[u8]) -> Executables {
     executables
 }
 
-/// The name in cargo's id of a package: `…/directory#name@version`, or `…/name#version` where the two are
-/// one.
+/// The name in cargo's id of a package: `…/directory#name@version`, or `…/name#version` if the directory has
+/// the package's name.
 fn package_name(id: &str) -> Option<&str> {
     let (path, rest) = id.rsplit_once('#')?;
     rest.split_once('@').map(|(name, _)| name).or_else(|| path.rsplit('/').next())
@@ -366,8 +366,8 @@ impl Check {
         defect.edits.iter().any(|edit| runs(&edit.file))
     }
 
-    /// Runs it, with the defect of that number in force, and no longer than `search` if it searches. Its
-    /// programs have been built.
+    /// Runs the check with the defect of that number active. If it is a search, `search` limits its time. Its
+    /// programs must have been built.
     ///
     /// # Errors
     /// If a program is missing or cannot be started.
@@ -422,7 +422,7 @@ impl Program {
 }
 
 impl Target {
-    /// Which test in a file of its own must be built for it.
+    /// The integration test that must be built to get this target.
     fn test(&self) -> Option<&'static str> {
         match self {
             Target::Unit => None,

@@ -92,7 +92,7 @@ fn limited(command: Command) -> Command {
     limited
 }
 
-/// Hands on the lines of a pipe until it is closed.
+/// Forwards the lines of a pipe until it is closed.
 fn read_lines(pipe: impl Read + Send + 'static, lines: mpsc::Sender<String>) {
     std::thread::spawn(move || {
         for line in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {

@@ -14,7 +14,7 @@ use super::defect::{Defect, Edit, read};
 /// The environment variable with the number of the active defect.
 pub const IN_FORCE: &str = "OPENRAFT_PLANTED_DEFECT";
 
-/// Where the function is put that reads it, and how each crate calls it.
+/// The file that gets `is_planted`, which reads that variable, and the path by which each crate calls it.
 const HOME: &str = "engine/src/lib.rs";
 const CRATES: &[(&str, &str)] = &[
     ("engine/", "crate"),
@@ -45,7 +45,8 @@ struct Function {
     name: String,
     /// Where its parameters end, and its body begins.
     body: usize,
-    /// How it calls a function of that name with its own parameters; none if it cannot.
+    /// The text before and after the name in a call that passes on its parameters. `None` if there can be no
+    /// such call.
     call: Option<(String, String)>,
 }
 
@@ -135,7 +136,7 @@ fn twin_name(name: &str, number: u32) -> String {
     format!("{name}_planted_{number}")
 }
 
-/// The function by which every other asks whether a defect is in force.
+/// The source of `is_planted`, which the other functions call to ask whether a defect is active.
 fn asks() -> String {
     format!(
         "

@@ -12,7 +12,7 @@ const NEW: &str = "the-second-token-of-this-cluster";
 
 /// A node reads its file of tokens every ten seconds. The load of a step lasts longer.
 const RELOAD_SECONDS: u64 = 12;
-/// What a node logs then.
+/// What a node logs when it has read a changed file.
 const RELOADED: &str = "the changed tokens are in use";
 
 impl Upgrade<'_> {
@@ -105,7 +105,7 @@ impl Upgrade<'_> {
         })
     }
 
-    /// Node 1 is asked, because it is the first that knows the command.
+    /// Checks that `require-token` is refused. Asks node 1, because it is the first that knows the command.
     fn requiring_is_refused(&self, words: &str) {
         self.expect_refusal(self.command_at(&self.addresses[0], &["require-token"]), words);
     }

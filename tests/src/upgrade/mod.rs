@@ -69,7 +69,7 @@ pub struct Settings {
 struct Upgrade<'a> {
     settings: &'a Settings,
     cluster: Cluster,
-    /// Those of the nodes, in the order of their ids.
+    /// The addresses of the nodes, in the order of their ids.
     addresses: Vec<String>,
     /// The certificate of all nodes and clients.
     certificate: Files,
@@ -81,7 +81,7 @@ struct Upgrade<'a> {
     unknown: u64,
 }
 
-/// Runs it, prints a line for each step and the verdict, and returns whether all is as it must be.
+/// Carries out a run, prints a line for each step and the verdict, and returns whether all checks passed.
 ///
 /// # Errors
 /// If it cannot be run to its end.
@@ -263,7 +263,7 @@ impl Upgrade<'_> {
         let nodes = || status.as_array().into_iter().flatten();
         let known = || nodes().map(|node| node["status"]["known_version"].as_u64());
         let newest = known().flatten().max().ok_or("no node says which version it knows")?;
-        // Release 0.1.0 does not say it.
+        // Release 0.1.0 does not report which version it knows.
         if known().all(|version| version == Some(newest)) {
             println!("nothing to raise: both programs know version {newest}");
             return Ok(());
@@ -299,9 +299,9 @@ impl Upgrade<'_> {
 
     /// Checks the histories, and the present data of every node.
     fn verdict(self) -> Result<bool, String> {
-        // A node that stops in order answers what it has accepted. But a client cannot know what became of a
-        // write that it sent just when the node closed the connection. That is rare: all stops of a run
-        // together may cost one for each client.
+        // A node that shuts down cleanly answers what it has accepted. But a client cannot know the outcome
+        // of a write that it sent just when the node closed the connection. That is rare, so a whole run is
+        // allowed one unknown outcome for each client.
         let (unknown, allowed) = (self.unknown, self.settings.clients);
         if unknown > allowed {
             self.cluster
@@ -317,7 +317,7 @@ impl Upgrade<'_> {
     }
 }
 
-/// The release of a program, in its own words.
+/// The release that a program reports.
 fn release(program: &Path) -> Result<String, String> {
     shell::output(Command::new(program).arg("--version"))
 }

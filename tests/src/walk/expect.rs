@@ -1,7 +1,7 @@
 //! Compares the output that a page shows with the real output. Within a line, `…` matches any text, such as a
 //! time or a port. On a line of its own, it matches any number of lines.
 
-/// What varies.
+/// The wildcard for output that varies.
 const VARIES: char = '…';
 
 /// Whether this line of a page stands for any number of lines.

@@ -18,7 +18,7 @@
 //! | `program` | `rust` | a whole `src/main.rs`, for a package such as the guide makes; the next `text` shows what it prints |
 //! | `not run: REASON` | `sh` | only for the test command |
 //! | `interrupt NAME`, `kill NAME`, `close NAME` | | Ctrl-C, SIGKILL, the end of input, in that terminal |
-//! | `end of NAME` | | the program there ends by itself, and well |
+//! | `end of NAME` | | the program there exits by itself, successfully |
 
 use super::Failure;
 use super::pages::TEST_COMMAND;

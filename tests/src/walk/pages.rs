@@ -111,7 +111,7 @@ pub fn check_all_listed(root: &Path) -> Result<(), Failure> {
 /// Checks that every command in the text of a walked page is also in a block, so that it is run.
 ///
 /// # Errors
-/// The first that does not.
+/// The first command that is in no block.
 pub fn check_prose(root: &Path) -> Result<(), Failure> {
     let mut run = Vec::new();
     for name in WALKED {

@@ -63,7 +63,7 @@ impl ReaderEnvironment {
 }
 
 impl Shell {
-    /// Opens it in `directory`; `papers` is a directory that it may use.
+    /// Starts the shell in `directory`. It keeps the commands and their output in the directory `papers`.
     pub(super) fn open(directory: &Path, papers: &Path, environment: &ReaderEnvironment) -> io::Result<Self> {
         let mut command = environment.sh(directory);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
@@ -81,7 +81,7 @@ impl Shell {
         })
     }
 
-    /// Where the reader is.
+    /// The shell's working directory.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::expect::line_matches;
 use super::shell::ReaderEnvironment;
 
-/// How often a group of processes is asked whether it is gone.
+/// The interval between checks whether a process group has exited.
 const POLL: Duration = Duration::from_millis(20);
 
 /// A line that appeared.
@@ -172,7 +172,7 @@ impl Terminal {
 async fn show(output: impl AsyncRead + Unpin, answer: bool, screen: Arc<Screen>) {
     let mut output = BufReader::new(output);
     let mut line = Vec::new();
-    // An error is the output's end as well.
+    // A read error also ends the output.
     while output.read_until(b'\n', &mut line).await.is_ok_and(|read| read > 0) {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
         screen.lines().push(Line { text, answer });

@@ -59,8 +59,8 @@ struct Reader<'a> {
 }
 
 impl Walker {
-    /// A walk on `ground`, an empty directory, with the clone at `clone`. `manifest`: what [`Step::Program`]
-    /// is compiled by, and `lock` the versions.
+    /// A walk in the empty directory `ground`, with the clone at `clone`. A [`Step::Program`] is compiled
+    /// with `manifest` as its `Cargo.toml` and `lock` as its `Cargo.lock`.
     pub fn new(ground: &Path, clone: &Path, manifest: Option<String>, lock: Option<PathBuf>) -> Self {
         let (ground, clone) = (ground.to_owned(), clone.to_owned());
         let (variables, compiling, begun) = (Vec::new(), Duration::ZERO, Instant::now());
@@ -358,7 +358,7 @@ impl Reader<'_> {
         let status = terminal.ended(PATIENCE).await;
         let status = status.map_err(|came| failed(&format!("{came}\n{}", terminal.printed())))?;
         match act {
-            // The shell around the program is ended by them as well.
+            // These signals also end the shell around the program, so its exit status is ignored.
             Act::Interrupt | Act::Kill => Ok(()),
             Act::Close | Act::Await if status.success() => Ok(()),
             Act::Close | Act::Await => Err(failed(&format!("{status}\n{}", terminal.printed()))),

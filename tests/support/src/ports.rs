@@ -24,9 +24,9 @@ fn own_host() -> Ipv4Addr {
     if hold_port(host, 0).is_ok() { host } else { Ipv4Addr::LOCALHOST }
 }
 
-/// A socket that has this port, or any free one if it is 0, and does not listen. A process that another test
-/// starts at this moment has a copy of the socket until it executes its program. A copy that listens would
-/// keep a node from listening there.
+/// A socket that is bound to this port, or to any free one if it is 0, and does not listen. A process that
+/// another test forks at this moment has a copy of the socket until it executes its program. If that copy
+/// were listening, a node could not listen on the port.
 fn hold_port(host: Ipv4Addr, port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

@@ -189,7 +189,8 @@ async fn while_a_follower_is_away_the_log_grows_by_what_it_may_pin_and_no_more()
         written += 400;
         greatest = log_bytes(&cluster, leader).max(greatest);
     }
-    // Pinned, applied since the last snapshot, and what a snapshot under way leaves behind.
+    // The log holds the pinned entries, those applied since the last snapshot, and those that a snapshot
+    // under way leaves behind.
     assert!(greatest > 40_000, "it was pinned at all: {greatest}");
     assert!(greatest < 40_000 + 2 * 20_000, "{greatest} of {written} bytes");
     cluster.router.heal();

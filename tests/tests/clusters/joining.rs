@@ -82,7 +82,7 @@ async fn whichever_member_is_asked_the_node_is_admitted_and_becomes_a_voter() {
     assert_eq!((joined, directory.identity().cluster_id), (CLUSTER, Some(CLUSTER)));
     becomes(&cluster, 4, ServerState::Follower).await;
     cluster.applied(4, written.log_id.index).await;
-    // Again, as after a crash before the log came.
+    // Joins again, as after a crash before the log arrived.
     let again = joining(&directory, &asked, true).join(&members, &Env::tokio()).await.unwrap();
     assert_eq!(again, CLUSTER);
     assert!(cluster.raft(leader).metrics().borrow().membership.membership.is_voter(&4));

@@ -1,4 +1,4 @@
-//! The spans by which one follows a write through all nodes.
+//! Tests of the tracing spans that follow a write through all nodes.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -33,8 +33,8 @@ async fn a_write_is_found_in_the_log_of_every_node_by_its_log_id() {
         .without_time()
         .with_writer(move || writer.clone())
         .finish();
-    // While there is only one subscriber, another test's thread that comes to an event first turns it off for
-    // all threads.
+    // With only one subscriber, an event that another test's thread reaches first is disabled for all
+    // threads.
     let _other = tracing_subscriber::registry().set_default();
     let _guard = subscriber.set_default();
     let cluster = Cluster::start(3, Config::default()).await;

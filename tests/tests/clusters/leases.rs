@@ -18,12 +18,12 @@ async fn cluster(config: Config) -> (Cluster, u64) {
     let cluster = Cluster::start(3, config).await;
     let leader = cluster.leader().await;
     cluster.raft(leader).client_write("first".into()).await.unwrap();
-    // More than a heartbeat, so that the promises of a quorum are in.
+    // Wait longer than a heartbeat interval, so that the leader has the promises of a quorum.
     Env::tokio().sleep(Duration::from_millis(150)).await;
     (cluster, leader)
 }
 
-/// No heartbeat is answered any more. Counts them.
+/// Leaves all further heartbeats unanswered, and counts them.
 fn silence(cluster: &Cluster) -> Arc<AtomicUsize> {
     let beats = Arc::new(AtomicUsize::new(0));
     let counted = beats.clone();
@@ -112,7 +112,8 @@ async fn writes_take_the_place_of_heartbeats_and_keep_the_lease() {
         Env::tokio().sleep(Duration::from_millis(60)).await;
         assert!(reads_at_once(&cluster, leader, ReadPolicy::Lease).await);
     }
-    // One for each write and follower tells of the commit. In these six seconds, 120 others would be due.
+    // One heartbeat for each write and follower announces the commit. Periodic heartbeats would add 120 in
+    // these six seconds.
     let beats = beats.load(Ordering::Relaxed);
     assert!((200..220).contains(&beats), "{beats} heartbeats");
 }

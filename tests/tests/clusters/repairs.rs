@@ -134,7 +134,7 @@ async fn nodes_whose_snapshots_are_damaged_take_over_that_of_another() {
     write(&cluster, 0..20).await;
     build_snapshots(&cluster, &[1, 2]).await;
     write(&cluster, 20..25).await;
-    // That of node 3 covers more than the one that it will take over.
+    // The snapshot of node 3 covers more entries than the one that will replace it.
     build_snapshots(&cluster, &[3]).await;
     for id in 1..=3 {
         cluster.stop(id).await;

@@ -21,7 +21,7 @@ async fn write(
 }
 
 async fn cluster_with_sessions() -> Cluster {
-    // Few heartbeats in many hours.
+    // Long intervals, so that hours of virtual time need few heartbeats.
     let config = Config {
         heartbeat_interval_ms: 1_000,
         election_timeout_min_ms: 4_000,

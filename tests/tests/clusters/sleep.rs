@@ -36,7 +36,7 @@ async fn an_idle_group_has_no_task_and_is_still_led_by_the_same_node_when_somebo
     let vote = cluster.raft(leader).metrics().borrow().vote;
     for round in 0..3 {
         all_asleep(&cluster).await;
-        // Over several of the rare heartbeats.
+        // Long enough for several of the rare heartbeats of a group at rest.
         tokio::time::sleep(5 * REST).await;
         all_asleep(&cluster).await;
         let written = cluster.raft(leader).client_write(format!("x{round}")).await.unwrap();
@@ -87,7 +87,7 @@ async fn followers_that_sleep_elect_another_leader_when_they_are_told_or_when_th
         let mut cluster = start().await;
         let leader = cluster.leader().await;
         all_asleep(&cluster).await;
-        // A node that ends without a word: its tasks are gone, and so is its place in the network.
+        // The node dies without notice: its tasks end, and it is removed from the network.
         cluster.router.unregister(leader);
         cluster.nodes.remove(&leader);
         let others: Vec<u64> = cluster.nodes.keys().copied().collect();

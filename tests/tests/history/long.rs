@@ -11,7 +11,7 @@ struct Manner {
     operations: usize,
     clients: u64,
     keys: usize,
-    /// Of a hundred operations: cas, deletes, and those of unknown outcome.
+    /// The percentages of cas, of deletes, and of operations of unknown outcome.
     cas: u32,
     deletes: u32,
     unknown: u32,
@@ -19,7 +19,7 @@ struct Manner {
 
 const PLAIN: Manner = Manner { operations: 30_000, clients: 30, keys: 1, cas: 10, deletes: 0, unknown: 5 };
 
-/// What a register does at an instant.
+/// The instant at which an operation takes effect.
 struct Effect {
     at: u64,
     operation: usize,
@@ -46,7 +46,7 @@ fn history(seed: u64, manner: &Manner) -> Vec<Operation> {
         let lost = op != Op::Get && rng.random_range(0..100) < manner.unknown;
         let mut at = rng.random_range(called..=returned);
         if lost && rng.random_range(0..3) == 0 {
-            // It comes late, long after its client gave it up.
+            // It takes effect long after its client gave up.
             at += rng.random_range(0..1_000_000);
         }
         if !(lost && rng.random_range(0..3) == 0) {
@@ -85,7 +85,7 @@ fn history(seed: u64, manner: &Manner) -> Vec<Operation> {
             }
         }
     }
-    // As they are written down.
+    // A recorded history is in the order of the returns.
     operations.sort_by_key(|operation| operation.return_ns.unwrap_or(u64::MAX));
     operations
 }
@@ -131,11 +131,11 @@ fn a_long_history_of_many_clients_on_many_keys_is_linearizable() {
     ));
 }
 
-/// What a get returns that is made wrong.
+/// The wrong value that a get is made to return.
 enum Wrong {
-    /// What was overwritten long ago.
+    /// A value that was overwritten long before.
     Stale,
-    /// What is stored long afterwards.
+    /// A value that is stored long afterwards.
     Early,
 }
 

@@ -1,4 +1,4 @@
-//! Operations in few words.
+//! Short constructors for operations.
 
 use openraft_tests::history::{Op, Operation, Outcome};
 

@@ -10,7 +10,7 @@ use crate::make::{cas, delete, failed, found, get, put, unknown};
 fn has_an_order(left: &[&Operation], register: Option<&str>) -> bool {
     let must = |operation: &&&Operation| match operation.outcome {
         Outcome::Ok => true,
-        // It found something, if it says so.
+        // A failed cas counts as a read if it returned the value that it found.
         Outcome::Fail => operation.op == Op::Cas && operation.read.is_some(),
         Outcome::Unknown => false,
     };
@@ -88,12 +88,12 @@ fn history(rng: &mut SmallRng, manner: &Manner) -> Vec<Operation> {
     made
 }
 
-/// The twin's verdict of what a violation shows.
+/// Whether the brute-force checker agrees that the operations of a violation have no order.
 fn is_one(violation: &Violation, manner: &Manner) -> bool {
     let operations: Vec<&Operation> = violation.operations.iter().collect();
     let starts = [None, Some("a"), Some("b"), Some("c"), Some("d"), Some("something else")];
     let starts = if violation.anything_before { &starts[..] } else { &starts[..1] };
-    // What one of them stores was not there before, unless another one stored it too.
+    // A value that these operations store cannot be the initial one, unless values may repeat.
     let stored = |start: &str| operations.iter().any(|operation| operation.value.as_deref() == Some(start));
     let possible = |start: &&Option<&str>| manner.same_values || !start.is_some_and(stored);
     starts.iter().filter(possible).all(|start| !has_an_order(&operations, *start))

@@ -10,7 +10,7 @@ use openraft_tests::world::{Members, Node, Payload, Settings, World};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// More messages than these are not under way at once; what comes on top is lost.
+/// The most messages under way at once. Further ones are lost.
 const UNDER_WAY_MAX: usize = 400;
 
 /// The number of nodes that are not members at the beginning.
@@ -140,7 +140,7 @@ impl Run {
         self.world.change(asked, &change, &[], false);
     }
 
-    /// The directory of a node is lost that is in no membership, and is not about to be in one.
+    /// Wipes the directory of a node that is in no membership, and is not about to be in one.
     fn wipe(&mut self, id: u64) {
         let replica = self.node(id).replica();
         let names = |payload: &Payload| match payload {
@@ -196,7 +196,7 @@ impl Run {
         }
     }
 
-    /// Counts what the world tells.
+    /// Counts the events in the world's notes.
     fn count(&mut self) {
         for note in self.world.take_notes() {
             let counts = &mut self.counts;
@@ -220,7 +220,7 @@ impl Run {
         self.count();
     }
 
-    /// The leader that no member outdoes, and its membership.
+    /// The leader that none of its members has superseded, and its membership.
     fn settled_leader(&self) -> Option<(u64, &Members)> {
         self.ids.iter().copied().find_map(|id| {
             let engine = self.node(id).engine().filter(|engine| engine.is_leader())?;
@@ -237,8 +237,8 @@ impl Run {
         nodes.filter(|node| members.knows(&node.replica()))
     }
 
-    /// Without faults: within 30 seconds there is one leader, and all have applied all that it took, a last
-    /// write included.
+    /// Runs without faults. Within 30 seconds there must be one leader, and all members must have applied all
+    /// that it accepted, including a final write.
     fn converge(&mut self) {
         let mut proposed = false;
         for _ in 0..600 {
