@@ -90,7 +90,7 @@ fn timed(append: impl FnOnce() -> u64) -> (f64, f64) {
     )
 }
 
-/// One thread, one write and one sync for each append. Means nothing for several writers.
+/// One thread, one write and one sync for each append. Returns zeros if there are several writers.
 fn raw(dir: &Path, load: Load, length: Duration) -> (f64, f64) {
     if load.writers > 1 {
         return (0.0, 0.0);

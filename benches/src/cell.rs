@@ -71,10 +71,10 @@ pub struct Cell {
     pub disk: Option<PathBuf>,
 }
 
-/// What came out.
+/// The result of a measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Measured {
-    /// Of what.
+    /// The cell that was measured.
     #[serde(flatten)]
     pub cell: Cell,
     /// Writes, or reads, in a second.

@@ -64,9 +64,9 @@ impl RawFile {
         self.file.sync_data()
     }
 
-    /// Gives the file to a thread. In each round, it appends as many bytes as all waiting appends state,
-    /// syncs them, passes the waiter of each to `synced`, and sleeps for `pause`. It ends when every sender
-    /// is dropped, and panics if the disk fails.
+    /// Moves the file to a thread. In each round, the thread appends the total length of all waiting appends,
+    /// syncs, passes the waiter of each to `synced`, and sleeps for `pause`. It ends when every sender is
+    /// dropped, and panics if the disk fails.
     pub fn start<W: Send + 'static>(
         mut self,
         pause: Duration,
@@ -152,7 +152,7 @@ impl Drop for RawLogs {
     fn drop(&mut self) {
         self.queues.clear();
         for thread in self.threads.drain(..) {
-            // A thread that has panicked has said why.
+            // A thread that has panicked has already printed its message.
             let _ = thread.join();
         }
     }

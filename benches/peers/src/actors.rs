@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::floor;
 
-/// How long the writer of a file pauses after a sync, so that more writes share the next one. The best of
-/// them counts.
+/// How long the writer of a file pauses after a sync, so that more writes share the next one. Each pause is
+/// measured, and the best result is reported.
 const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_micros(150), Duration::from_micros(400)];
 
 type Mailbox = mpsc::UnboundedSender<Event>;

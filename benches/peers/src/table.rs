@@ -55,7 +55,7 @@ struct Row {
     spinner: bool,
     ours: f64,
     peer: f64,
-    /// The bare algorithm, which has no flavour; on disk, raw files.
+    /// The rate of the bare algorithm, which uses no runtime; on disk, that of raw files.
     floor: f64,
     /// Our rate divided by the peer's: more is better.
     ratio: f64,

@@ -1,8 +1,8 @@
 //! Messages from one node to two neighbours over loopback, beside what HTTP/2 and TCP carry by themselves.
 //!
 //! The neighbours are in a process of their own, `openraft-bench neighbours`. Each lane keeps the same number
-//! of messages under way and is measured for the same time; the lanes take turns, so that a slow moment of
-//! the machine meets them all.
+//! of messages under way and is measured for the same time. The lanes take turns, so that a temporary
+//! slowdown of the machine affects them all.
 
 pub mod bare;
 pub mod neighbours;

@@ -147,7 +147,7 @@ pub async fn run(groups: u64, payload: usize, files: &Path) -> Result<(), String
     ended.await.map_err(|e| e.to_string())?.map(|_| ()).map_err(|e| e.to_string())
 }
 
-/// An application that has nothing to say.
+/// An application without routes.
 #[derive(Clone)]
 struct NoRoutes;
 

@@ -9,7 +9,7 @@ use openraft::{EntryPayload, OptionalSend};
 
 use super::Types;
 
-/// The count, and up to where it goes. A clone is a view of it, which is also how snapshots are built.
+/// The count, with the last applied entry and membership. Snapshots are built from a clone of it.
 #[derive(Clone, Default)]
 pub(crate) struct Machine {
     count: u64,

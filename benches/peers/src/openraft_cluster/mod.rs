@@ -28,7 +28,7 @@ use machine::Machine;
 use network::Network;
 
 openraft::declare_raft_types!(
-    /// Proposals are bytes, and nothing is answered.
+    /// Proposals are bytes, and replies are empty.
     pub(crate) Types:
         D = Proposal,
         R = (),
@@ -112,7 +112,7 @@ impl Group for Nodes {
         let one = &self.0[&1];
         let led = one.wait(None).metrics(|metrics| metrics.current_leader.is_some(), "a leader").await;
         let leader = &self.0[&led.ok().and_then(|metrics| metrics.current_leader).expect("just waited for")];
-        // Before a quorum has answered it, it refuses writes.
+        // The leader refuses writes until a quorum has answered it.
         leader.wait(None).leader_with_quorum_acked(None, "its lease").await.expect("nothing stops the node");
         leader.clone()
     }

@@ -40,7 +40,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one node.
+/// The connection to one node.
 pub(super) struct Connection {
     nodes: Arc<BTreeMap<u64, OnceLock<Node>>>,
     target: u64,

@@ -19,7 +19,7 @@ use openraft_bench::usage;
 
 use wire::{Connection, Request, System};
 
-/// Before anything is counted.
+/// How long the load runs before requests are counted.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Parser)]
