@@ -1,5 +1,5 @@
 //! A killed process loses nothing that was completed. Power failures are simulated where the files are
-//! written: in `openraft-log-store`, and in `src/cuts.rs` for sled.
+//! written: in `openraft-log-store`, and in `src/testing/cuts.rs` for sled.
 
 use std::sync::{Arc, Mutex};
 
