@@ -6,7 +6,7 @@
 #
 # The kinds of load:
 #   memory   three nodes in one process, with logs in memory; 1 and 64 clients
-#   kv       three processes of raft-kv on disk; puts of 64 clients, each with a connection of its own
+#   http1    three processes of raft-kv on disk; puts of 64 clients, each with a connection of its own
 #   http2    the same, but the clients share ten HTTP/2 connections
 #   groups   three nodes in one process with GROUP_COUNT (1000) groups on disk; 64 clients write to them at random
 #
@@ -22,11 +22,11 @@ programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
     [memory]="YieldOnce WaitForShortBatch ApplyNow SpareFollowers SavedIntervals"
-    [kv]="YieldWhileWritesArrive NoWakeForFlush GatherFrames JoinMessages"
-    [http2]="RequestsInConnectionTask GatherFrames JoinMessages"
+    [http1]="YieldWhileWritesArrive NoWakeForFlush HeartbeatsLeftOut JoinMessages"
+    [http2]="RequestsInConnectionTask GatherFrames"
     [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals AwakeAfterWrite"
 )
-kinds=(memory kv http2 groups)
+kinds=(memory http1 http2 groups)
 if [ $# -gt 0 ]; then
     [ -v "tunings[$1]" ] || { echo "the kinds of load are: ${kinds[*]}" >&2; exit 2; }
     kinds=("$1")
@@ -34,7 +34,7 @@ if [ $# -gt 0 ]; then
 fi
 cargo build --release --locked -q -p raft-kv -p openraft-bench -p openraft-adapters \
     --features openraft-adapters/tuning-switches
-[[ ${kinds[*]} != *http2* ]] || cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
+[[ ${kinds[*]} != *http* ]] || cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
 
 pids=()
 end_all() {
@@ -70,21 +70,18 @@ start_kv() {
 for kind in "${kinds[@]}"; do
     case $kind in
     memory)
-        measure "memory, 1 client" 40 --clients 1
-        measure "memory, 64 clients" 40
+        for clients in 1 64; do
+            measure "memory, clients: $clients" 120 --clients $clients --warm-up-ms 5 --slice-ms 15
+        done
         ;;
-    kv)
+    http1 | http2)
         start_kv
-        measure "raft-kv, 64 clients" 40 --command "$programs/raft-kv bench -e $leader --mix put=100 --seconds 0.25 --json |
-            grep -oE '\"ops_per_s\": ?[0-9.]+' | cut -d: -f2"
-        ;;
-    http2)
-        start_kv
-        measure "raft-kv, 64 clients over HTTP/2" 20 \
-            --command "$kv_load --system raft-kv --target $leader --operation put --clients 64 --connections 10 --seconds 0.3"
+        [ "$kind" = http1 ] && system=raft-kv-http1 || system=raft-kv
+        measure "raft-kv over $kind" 60 --command \
+            "$kv_load --system $system --target $leader --operation put --connections 10 --warm-up-ms 30 --seconds 0.08"
         ;;
     groups)
-        measure "${GROUP_COUNT:-1000} groups" 30 --groups "${GROUP_COUNT:-1000}" --disk "$dir" --warm-up-ms "${WARM_UP_MS:-150}" --slice-ms 150
+        measure "${GROUP_COUNT:-1000} groups" 80 --groups "${GROUP_COUNT:-1000}" --disk "$dir" --warm-up-ms 40 --slice-ms 60
         ;;
     esac
     end_all

@@ -19,9 +19,6 @@ use openraft_bench::usage;
 
 use wire::{Connection, Request, System};
 
-/// How long the load runs before requests are counted.
-const WARM_UP: Duration = Duration::from_millis(500);
-
 #[derive(Clone, Parser)]
 #[command(name = "kv-load", about = "Puts clients on a key-value server and measures what they see")]
 struct Options {
@@ -40,6 +37,9 @@ struct Options {
     /// How many connections clients share. By default, and with HTTP/1.1, each client has its own.
     #[arg(long)]
     connections: Option<NonZeroUsize>,
+    /// For how many milliseconds the load runs before requests are counted.
+    #[arg(long, default_value_t = 500)]
+    warm_up_ms: u64,
     /// For how many seconds requests are counted.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
@@ -115,7 +115,7 @@ async fn run(options: Options) -> Result<(), String> {
             None => Connection::open(options.system, &options.target).await?,
         });
     }
-    let from = Instant::now() + WARM_UP;
+    let from = Instant::now() + Duration::from_millis(options.warm_up_ms);
     let end = from + Duration::from_secs_f64(options.seconds);
     let clients: Vec<_> = connections
         .into_iter()

@@ -12,7 +12,7 @@ use hyper::{Method, Response, StatusCode, Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-/// Whom to talk to.
+/// The kind of server, and so the protocol.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum System {
     Etcd,
