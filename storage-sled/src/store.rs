@@ -52,6 +52,16 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.is_set_back()
     }
 
+    /// Marks the store as [set back](Self::is_set_back), and changes no vote. For a caller that is about to
+    /// remove entries which the node has acknowledged. Completes when the mark is durable.
+    ///
+    /// # Errors
+    /// If it could not be written.
+    pub async fn mark_set_back(&self) -> Result<(), StorageError> {
+        self.handle.shared.check_writable()?;
+        self.handle.logs.mark_set_back().await
+    }
+
     /// Whether votes may be lost: a part of the log cannot be read, or the store [is set
     /// back](Self::is_set_back).
     pub fn has_lost_votes(&self) -> bool {

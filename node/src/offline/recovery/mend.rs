@@ -3,13 +3,12 @@
 use std::ops::Range;
 
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
-use openraft_engine::{LogIdOptionExt, SavedVote};
+use openraft_engine::LogIdOptionExt;
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::app::pipe::CHUNK_BYTES;
 use crate::offline::any_types::Store;
 use crate::offline::examination::reading::{examine, has_ended};
-use crate::parts::GROUP;
 
 /// Leaves each group of `store` with a state that has no gap, or removes it.
 pub(super) async fn carry_out(
@@ -20,14 +19,7 @@ pub(super) async fn carry_out(
     if plan.sets_back() && !store.is_recovering() {
         // If the recovery ends early, the node must not count in its old cluster with fewer entries than it
         // has acknowledged.
-        let log = store.log(GROUP);
-        let saved = log.log_state().await?.vote;
-        let marked = flushed(|io| log.save_vote(SavedVote::set_back(saved.vote), io));
-        if saved.is_contradicted() {
-            // The mark has replaced the vote, and the next plan must know of the contradiction too.
-            flushed(|io| log.save_vote(saved, io)).await?;
-        }
-        marked.await?;
+        store.mark_set_back().await?;
     }
     for (group, group_plan) in &plan.groups {
         match group_plan {
@@ -48,11 +40,10 @@ async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) ->
         // This comes first, because only the snapshot shows that these entries do not count.
         flushed(|io| log.truncate(*since, io)).await?;
     }
-    if *snapshot != SnapshotStep::Keep {
-        store.snapshots(group).remove_all().await?;
-    }
-    if let SnapshotStep::TakeFrom(source) = snapshot {
-        copy_snapshot(&sources[*source], store, group).await?;
+    match snapshot {
+        SnapshotStep::Keep => {}
+        SnapshotStep::Remove => store.snapshots(group).remove_all().await?,
+        SnapshotStep::TakeFrom(source) => copy_snapshot(&sources[*source], store, group).await?,
     }
     if let Some(upto) = purge {
         let state = log.log_state().await?;
@@ -82,7 +73,13 @@ async fn copy_snapshot(from: &Store, to: &Store, group: u64) -> Result<(), Stora
         StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it ends early")
     };
     let Snapshot { meta, source } = from.snapshots(group).current().ok_or_else(lacks)?;
-    let (mut writer, mut offset) = (to.snapshots(group).writer(meta), 0);
+    let snapshots = to.snapshots(group);
+    // An older snapshot stays until the complete copy replaces it. Any other one is damaged, and the copy
+    // would not replace it.
+    if snapshots.current().is_none_or(|own| own.meta.last_log_id >= meta.last_log_id) {
+        snapshots.remove_all().await?;
+    }
+    let (mut writer, mut offset) = (snapshots.writer(meta), 0);
     while offset < source.len() {
         let piece = source.read_at(offset, CHUNK_BYTES).await?;
         if piece.is_empty() {

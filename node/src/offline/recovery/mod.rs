@@ -171,11 +171,21 @@ impl Survivor {
     /// address that accepts the connection and then sends nothing counts too, because it may be a member that
     /// hangs.
     pub async fn answering(&self) -> Vec<String> {
-        // The group 0 comes last, so that its store ids count: a node's status shows no others.
-        let members = self.examination.groups.iter().rev().flat_map(|group| &group.members);
-        let others = members.filter(|member| member.id != self.id);
-        let others: BTreeMap<_, _> = others.map(|member| ((member.id, &member.address), member)).collect();
-        let asked: Vec<_> = others.into_values().map(|member| self.ask(member)).collect();
+        self.answering_with(&[]).await
+    }
+
+    /// The same, also for the members that only `sources` know: a log that has lost its end may have lost
+    /// memberships with it.
+    async fn answering_with(&self, sources: &[Self]) -> Vec<String> {
+        let mut others = BTreeMap::new();
+        for known in sources.iter().chain([self]) {
+            // The group 0 comes last, so that its store ids count: a node's status shows no others.
+            let members = known.examination.groups.iter().rev().flat_map(|group| &group.members);
+            for member in members.filter(|member| member.id != self.id) {
+                others.insert((member.id, &member.address), (known, member));
+            }
+        }
+        let asked: Vec<_> = others.into_values().map(|(known, member)| known.ask(member)).collect();
         join_all(asked).await.into_iter().flatten().collect()
     }
 
@@ -257,7 +267,10 @@ impl Survivor {
             return Err(RecoveryError::OnlyVoter { id: self.id });
         }
         let examined: Vec<_> = sources.iter().map(|source| &source.examination).collect();
-        if let Some(other) = examined.iter().find(|other| !self.examination.is_of_same_cluster(other)) {
+        // An unfinished recovery has taken what it needs, and may have the id of the new cluster already.
+        if let Some(other) = examined.iter().find(|other| !self.examination.is_of_same_cluster(other))
+            && !self.unfinished
+        {
             return Err(RecoveryError::OtherCluster { dir: other.dir.clone() });
         }
         // The recovery rewrites the records, and could not be finished without them.
@@ -270,8 +283,8 @@ impl Survivor {
             );
             return Err(RecoveryError::Damaged { dir: self.dir, reason });
         }
-        let address = self.new_address(address)?;
-        let answering = self.answering().await;
+        let address = self.new_address(address, &sources)?;
+        let answering = self.answering_with(&sources).await;
         if !answering.is_empty() {
             return Err(RecoveryError::MembersAnswer { answering });
         }
@@ -280,8 +293,11 @@ impl Survivor {
         Ok(Recovery { address, last_log_id, changes, copy, plan, survivor: self, sources })
     }
 
-    fn new_address(&self, given: Option<&str>) -> Result<String, RecoveryError> {
-        let own = self.members.iter().find(|member| member.id == self.id);
+    fn new_address(&self, given: Option<&str>, sources: &[Self]) -> Result<String, RecoveryError> {
+        let mut elsewhere = sources.iter().flat_map(|source| &source.members);
+        let own = self.members.iter().find(|member| member.id == self.id).or_else(|| {
+            elsewhere.find(|member| member.store_id.as_ref() == Some(&self.examination.store_id))
+        });
         let address = given.or(own.map(|member| member.address.as_str())).ok_or_else(|| {
             let reason = format!(
                 "node {} is no longer in the membership, so its address is not known: give the one at which others will \

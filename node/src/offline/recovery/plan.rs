@@ -163,7 +163,10 @@ impl RecoveryPlan {
                 said.push("the damaged snapshot is removed; the log is used instead".to_owned())
             }
             SnapshotStep::TakeFrom(source) => {
-                said.push(format!("the snapshot is taken from {}", self.sources[*source].display()));
+                let source = self.sources[*source].display();
+                said.push(format!(
+                    "the snapshot is taken from {source}, in place of all that it covers here"
+                ));
             }
         }
         if let Some(upto) = purge {
@@ -216,9 +219,8 @@ impl GroupPlan {
         }
         let end = own.last_log_id.next_index().max(own.snapshot.next_index());
         for (source, other) in sources {
-            // After a contradiction, the snapshot may be of another history.
-            let may_agree = ![own.fault, other.fault].contains(&Some(LogFault::Contradicted));
-            let has_what_is_lost = |covered: &Id| is_incomplete && may_agree && covered.index >= end;
+            let has_what_is_lost =
+                |covered: &Id| is_incomplete && covered.index >= end && own.may_lead_to(other, *covered);
             let fits = other.sound_snapshot().filter(|covered| {
                 Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
             });
@@ -309,6 +311,14 @@ impl GroupExamination {
         let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
         self.group_id == other.group_id
             && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
+    }
+
+    /// Whether the snapshot of `other`, which ends with `covered`, may have all that this replica knows to be
+    /// committed. After a contradiction, or if the two differ in such an entry, it is of another history.
+    fn may_lead_to(&self, other: &Self, covered: Id) -> bool {
+        let committed = self.committed.filter(|hint| self.holds(*hint)).max(self.snapshot).max(self.purged);
+        let agrees = |id: Id| id < covered && other.log_id_at(id.index).is_none_or(|theirs| theirs == id);
+        ![self.fault, other.fault].contains(&Some(LogFault::Contradicted)) && committed.is_none_or(agrees)
     }
 
     /// The last entry of log or snapshot, whether it can be read or not.

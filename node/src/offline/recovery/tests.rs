@@ -313,6 +313,25 @@ fn the_end_of_a_contradicted_log_is_not_taken_from_another_directory_or_for_one(
 }
 
 #[test]
+fn the_end_of_a_log_is_not_taken_from_a_directory_that_differs_in_a_committed_entry() {
+    let shorter = |committed| GroupExamination {
+        fault: Some(LogFault::SetBack),
+        committed: Some(id(1, committed)),
+        ..log(0, 9)
+    };
+    let other = || GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20).next_term(6) };
+    let last_kept =
+        |own, source| RecoveryPlan::of(&dir("a", [own]), &[&dir("b", [source])]).last_kept(0).unwrap();
+    assert_eq!(last_kept(shorter(5), other()), id(2, 15), "a later leader has replaced the entries 6 to 9");
+    assert_eq!(last_kept(shorter(6), other()), id(1, 9));
+    let found = compare([shorter(6)], [other()]);
+    assert!(found.best.is_none() && found.choices[1].losses[0].contains("contradict"), "{found:?}");
+
+    let of_a_later_term = GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
+    assert_eq!(last_kept(of_a_later_term, log(0, 20).with_snapshot(15).purged(15)), id(2, 9));
+}
+
+#[test]
 fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     let on = |store: &str, mut group: GroupExamination| {
         group.members[0].store_id = Some(store.to_owned());

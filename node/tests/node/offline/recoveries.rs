@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use openraft_node::{Consistency, Examination, RecoveryError, Survivor};
+use openraft_node::{Consistency, Examination, LogFault, Node, RecoveryError, Survivor};
 use openraft_test_support::files::copy_dir;
 use openraft_test_support::ports::listeners;
 use openraft_test_support::wait::soon;
 
 use super::{alone, contents, sendable};
-use crate::shared::end;
+use crate::shared::{Words, end, tokio_listener};
 
 fn word(number: usize) -> String {
     format!("word {number:02} {}", "x".repeat(1000))
@@ -142,6 +142,88 @@ async fn the_lost_end_of_a_log_is_taken_from_the_snapshot_of_another_directory()
     damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
     let (said, _) = recover(&dir, &[&source]).await;
     assert!(said.contains("the snapshot is taken from"), "{said}");
+    assert_eq!(words_served(&dir).await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_without_its_log_asks_the_members_that_its_source_knows() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = |id: u64| root.path().join(id.to_string());
+    let listening = listeners(3);
+    let list: Vec<_> = listening.iter().map(|(id, address, _)| (*id, address.clone())).collect();
+    let mut nodes: Vec<Node<Words>> = Vec::new();
+    for (id, _, listener) in listening {
+        let builder = Node::builder(id, dir(id)).cluster(list.clone()).listener(tokio_listener(listener));
+        nodes.push(soon(builder.start()).await.unwrap());
+    }
+    for node in &nodes {
+        soon(node.ready()).await.unwrap();
+    }
+    soon(nodes[0].write(word(0))).await.unwrap();
+    drop(soon(nodes[1].raft_node().backup(Consistency::Linearizable)).await.unwrap());
+    end(nodes.split_off(1)).await;
+    fs::remove_dir_all(dir(3).join("log")).unwrap();
+    let prepare = async || {
+        let source = Survivor::open(dir(2)).await.unwrap();
+        Survivor::open(dir(3)).await.unwrap().prepare(None, vec![source]).await
+    };
+    let refused = prepare().await.err();
+    assert!(matches!(refused, Some(RecoveryError::MembersAnswer { .. })), "{refused:?}");
+    end(nodes).await;
+    assert_eq!(prepare().await.unwrap().address, list[2].1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_that_fails_keeps_a_sound_snapshot_and_the_mark_of_a_contradiction() {
+    use openraft_adapters::flushed;
+    openraft_adapters::declare_raft_types!(T: D = String);
+    let root = tempfile::tempdir().unwrap();
+    let [dir, source] = ["damaged", "source"].map(|name| root.path().join(name));
+    written(&dir, true).await;
+    copy_dir(&dir, &source);
+    // Both get the same entries until the source takes its snapshot.
+    let nodes = [alone(&dir).await, alone(&source).await];
+    drop(soon(nodes[1].raft_node().backup(Consistency::Linearizable)).await.unwrap());
+    soon(async { while !nodes[1].raft().trigger().purge().await.unwrap() {} }).await;
+    for number in 20..23 {
+        nodes[0].write(word(number)).await.unwrap();
+    }
+    end(nodes).await;
+    {
+        let store = openraft_storage_sled::SledStore::<T>::open_existing(&dir).unwrap();
+        let log = store.log(0);
+        let vote = openraft_engine::SavedVote::contradicted(log.log_state().await.unwrap().vote.vote);
+        flushed(|io| log.save_vote(vote, io)).await.unwrap();
+    }
+    flip(&dir.join("log"), "word 15");
+    flip(&dir.join("log"), "word 21");
+    let before = Examination::read(&dir).await.unwrap().groups.remove(0);
+
+    let sources = vec![Survivor::open(&source).await.unwrap()];
+    let recovery = Survivor::open(&dir).await.unwrap().prepare(None, sources).await.unwrap();
+    let said = recovery.changes.join("\n");
+    assert!(said.contains("the snapshot is taken from") && said.contains("cut off"), "{said}");
+    flip(&source.join("snapshots"), "word 03");
+    recovery.carry_out().await.unwrap_err();
+    let after = Examination::read(&dir).await.unwrap().groups.remove(0);
+    assert_eq!((after.fault, after.snapshot), (Some(LogFault::Contradicted), before.snapshot));
+    assert!(openraft_storage_sled::SledStore::<T>::open_read_only(&dir).unwrap().is_set_back());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_that_has_changed_the_id_of_the_cluster_is_finished_with_the_same_sources() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, source] = ["damaged", "source"].map(|name| root.path().join(name));
+    written(&dir, false).await;
+    copy_dir(&dir, &source);
+    flip(&dir.join("log"), "word 15");
+    recover(&dir, &[&source]).await;
+    let mut survivor = Survivor::open(&dir).await.unwrap();
+    // As if only the last step, which completes the marker, were missing.
+    survivor.unfinished = true;
+    let recovery = survivor.prepare(None, vec![Survivor::open(&source).await.unwrap()]).await.unwrap();
+    assert!(recovery.changes.is_empty(), "{:?}", recovery.changes);
+    recovery.carry_out().await.unwrap();
     assert_eq!(words_served(&dir).await, 20);
 }
 
