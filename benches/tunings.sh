@@ -21,7 +21,7 @@ cd "$(dirname "$0")/.."
 programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
-    [memory]="YieldOnce WaitForShortBatch ApplyNow SpareFollowers SavedIntervals"
+    [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
     [http1]="YieldWhileWritesArrive NoWakeForFlush HeartbeatsLeftOut JoinMessages"
     [http2]="RequestsInConnectionTask GatherFrames"
     [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals AwakeAfterWrite"

@@ -11,7 +11,6 @@
 #[non_exhaustive]
 pub enum Tuning {
     YieldOnce,
-    WaitForShortBatch,
     YieldWhileWritesArrive,
     ApplyNow,
     HeartbeatLimit,
@@ -43,7 +42,6 @@ mod switches {
 
     const ALL: &[Tuning] = &[
         YieldOnce,
-        WaitForShortBatch,
         YieldWhileWritesArrive,
         ApplyNow,
         HeartbeatLimit,

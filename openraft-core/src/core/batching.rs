@@ -5,7 +5,6 @@
 //!
 //! | situation | step |
 //! |---|---|
-//! | a batch is under way, and the last one was short | wait for it, unless the next one is full |
 //! | the log is on a disk, and other callers are about to write or wait for answers | yield while writes arrive |
 //! | other callers are about to write | yield once |
 //! | otherwise | propose |
@@ -13,15 +12,6 @@
 use std::time::Duration;
 
 use openraft_adapters::Tuning;
-use openraft_engine::Timestamp;
-
-/// The longest time of a short batch, apart from the processor time for each of its writes. A thread needs
-/// about as long to wake up, so no caller notices the wait for such a batch.
-const SHORT_BATCH: Duration = Duration::from_micros(100);
-const SHORT_BATCH_FOR_EACH_WRITE: Duration = Duration::from_nanos(500);
-
-/// Writes stop waiting for the batch before them when this time has passed since it was proposed.
-const LONG_BATCH: Duration = Duration::from_millis(1);
 
 /// The core does not yield to further writes after this time, because answers of followers and heartbeats
 /// wait too.
@@ -37,8 +27,6 @@ pub(super) enum Step {
     /// Let the ready tasks run, and the runtime poll its sockets, as long as [`Batching::yields_again`] says
     /// so. Then propose.
     YieldWhileWritesArrive,
-    /// Propose when the batch before is applied, at the latest at this time.
-    WaitUntil(Timestamp),
 }
 
 /// The writes that the core knows of at the beginning of a turn.
@@ -57,10 +45,8 @@ pub(super) struct Writes {
 pub(super) struct Batching {
     /// This many requests are a full batch.
     full: usize,
-    /// The batch that is not applied yet. If there are several, the first one.
-    batch: Option<Batch>,
-    /// Whether the last batch took only a short time.
-    batches_are_short: bool,
+    /// The index after the last entry that this turn has proposed, if it has proposed any.
+    proposed_end: Option<u64>,
     /// Whether the last batch was not durable yet at the end of the turn that proposed it, as with any log on
     /// a disk.
     appends_take_time: bool,
@@ -68,27 +54,14 @@ pub(super) struct Batching {
     answered: usize,
 }
 
-/// A batch of writes, from its proposal until it is applied.
-#[derive(Clone, Copy, Debug)]
-struct Batch {
-    /// The index after its last entry.
-    end: u64,
-    began: Timestamp,
-    /// The batch counts as short if it takes no longer than this.
-    short: Duration,
-}
-
 impl Batching {
     pub(super) fn new(full: usize) -> Self {
-        Self { full, batch: None, batches_are_short: false, appends_take_time: false, answered: 0 }
+        Self { full, proposed_end: None, appends_take_time: false, answered: 0 }
     }
 
     /// Decides at the beginning of a turn. Callers that were answered are expected for one turn only.
     #[inline]
     pub(super) fn next_step(&mut self, writes: Writes) -> Step {
-        if let Some(until) = self.waits_until(writes.requests) {
-            return Step::WaitUntil(until);
-        }
         let more_expected = writes.proposals < std::mem::take(&mut self.answered);
         if writes.requests == 0 {
             Step::Propose
@@ -104,13 +77,6 @@ impl Batching {
         }
     }
 
-    /// If this many `requests` must wait for the batch before them: until when at most.
-    #[inline]
-    pub(super) fn waits_until(&self, requests: usize) -> Option<Timestamp> {
-        let waits = self.batches_are_short && !self.is_full(requests) && Tuning::WaitForShortBatch.is_on();
-        self.batch.filter(|_| waits).map(|batch| batch.began + LONG_BATCH)
-    }
-
     /// Whether this many `requests` gain nothing by waiting for more.
     #[inline]
     pub(super) fn is_full(&self, requests: usize) -> bool {
@@ -123,11 +89,10 @@ impl Batching {
         arrived > 0 && elapsed < LONGEST_YIELD
     }
 
-    /// The leader has proposed `count` entries, which end before the index `end`.
+    /// The leader has proposed entries, which end before the index `end`.
     #[inline]
-    pub(super) fn proposed(&mut self, now: Timestamp, end: u64, count: u32) {
-        let short = SHORT_BATCH + SHORT_BATCH_FOR_EACH_WRITE * count;
-        self.batch.get_or_insert(Batch { end, began: now, short });
+    pub(super) fn proposed(&mut self, end: u64) {
+        self.proposed_end = Some(end);
     }
 
     /// The leader has applied `count` entries together.
@@ -136,18 +101,12 @@ impl Batching {
         self.answered = count;
     }
 
-    /// Notes at the end of a turn how far the batch has come. `flushed` and `applied` are the indexes after
-    /// the last such entries. `applied` is `None` if this node no longer leads, so that nothing waits for its
-    /// batch.
+    /// Notes at the end of a turn whether its batch is durable. `flushed` is the index after the last durable
+    /// entry.
     #[inline]
-    pub(super) fn end_turn(&mut self, now: Timestamp, flushed: u64, applied: Option<u64>) {
-        let Some(Batch { end, began, short }) = self.batch else { return };
-        if began == now {
+    pub(super) fn end_turn(&mut self, flushed: u64) {
+        if let Some(end) = self.proposed_end.take() {
             self.appends_take_time = flushed < end;
-        }
-        let is_late = now.since(began) > short || now.since(began) >= LONG_BATCH;
-        if is_late || applied.is_none_or(|applied| applied >= end) {
-            (self.batch, self.batches_are_short) = (None, !is_late);
         }
     }
 }
@@ -158,35 +117,30 @@ mod tests {
 
     const FULL: usize = 8;
 
-    fn at(micros: u64) -> Timestamp {
-        Timestamp::from_nanos(micros * 1_000)
-    }
-
     fn writes(requests: usize) -> Writes {
         Writes { requests, proposals: requests, are_under_way: false }
     }
 
-    /// After a batch of two entries that was durable at once, and applied after `took` microseconds.
-    fn in_memory(took: u64) -> Batching {
+    /// After a batch of two entries that was durable at once.
+    fn in_memory() -> Batching {
         let mut batching = Batching::new(FULL);
-        batching.proposed(at(0), 2, 2);
-        batching.end_turn(at(0), 2, Some(0));
-        batching.end_turn(at(took), 2, Some(2));
+        batching.proposed(2);
+        batching.end_turn(2);
         batching
     }
 
-    /// After a batch of two entries whose sync took half a millisecond.
+    /// After a batch of two entries that was durable only in a later turn.
     fn on_disk() -> Batching {
         let mut batching = Batching::new(FULL);
-        batching.proposed(at(0), 2, 2);
-        batching.end_turn(at(0), 0, Some(0));
-        batching.end_turn(at(500), 2, Some(2));
+        batching.proposed(2);
+        batching.end_turn(0);
+        batching.end_turn(2);
         batching
     }
 
     #[test]
     fn a_caller_that_is_alone_is_never_delayed() {
-        for mut batching in [Batching::new(FULL), in_memory(10), on_disk()] {
+        for mut batching in [Batching::new(FULL), in_memory(), on_disk()] {
             batching.answered(1);
             assert_eq!(batching.next_step(writes(1)), Step::Propose);
         }
@@ -195,7 +149,7 @@ mod tests {
     #[test]
     fn callers_that_were_answered_together_are_expected_for_one_turn() {
         for (mut batching, step) in
-            [(in_memory(10), Step::YieldOnce), (on_disk(), Step::YieldWhileWritesArrive)]
+            [(in_memory(), Step::YieldOnce), (on_disk(), Step::YieldWhileWritesArrive)]
         {
             batching.answered(2);
             assert_eq!([1, 1].map(|count| batching.next_step(writes(count))), [step, Step::Propose]);
@@ -211,37 +165,12 @@ mod tests {
     fn writes_under_way_are_a_reason_to_yield_only_with_a_log_on_disk() {
         let beside_others = Writes { are_under_way: true, ..writes(1) };
         assert_eq!(on_disk().next_step(beside_others), Step::YieldWhileWritesArrive);
-        assert_eq!(in_memory(10).next_step(beside_others), Step::Propose);
+        assert_eq!(in_memory().next_step(beside_others), Step::Propose);
     }
 
     #[test]
     fn yielding_ends_when_nothing_arrives_or_after_a_millisecond() {
         let again = |arrived, micros| Batching::yields_again(arrived, Duration::from_micros(micros));
         assert_eq!([again(1, 999), again(0, 0), again(1, 1_000)], [true, false, false]);
-    }
-
-    #[test]
-    fn writes_wait_for_a_batch_only_if_the_last_one_was_short_and_they_are_no_full_one() {
-        let step = |took, requests| {
-            let mut batching = in_memory(took);
-            batching.proposed(at(2_000), 3, 1);
-            batching.next_step(writes(requests))
-        };
-        assert_eq!(step(101, FULL - 1), Step::WaitUntil(at(3_000)));
-        assert_eq!([step(102, 1), step(101, FULL)], [Step::Propose; 2]);
-    }
-
-    #[test]
-    fn the_wait_ends_when_the_batch_is_applied_or_late_or_the_leadership_is_lost() {
-        let waits = |count, after: u64, applied| {
-            let mut batching = in_memory(10);
-            batching.proposed(at(2_000), 2 + u64::from(count), count);
-            batching.end_turn(at(2_000 + after), 2, applied);
-            batching.waits_until(1).is_some()
-        };
-        assert!(waits(1, 50, Some(2)));
-        assert!(!waits(1, 50, Some(3)) && !waits(1, 101, Some(2)) && !waits(1, 50, None));
-        assert!(waits(10_000, 999, Some(2)));
-        assert!(!waits(10_000, 1_000, Some(2)), "however large the batch, the wait ends at its deadline");
     }
 }

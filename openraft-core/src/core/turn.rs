@@ -1,7 +1,7 @@
 //! A turn: take what is ready, then read the time, hand everything to the engine, carry out its commands.
 
 use openraft_adapters::RaftTypeConfig;
-use openraft_engine::Timestamp;
+use openraft_engine::{LogIdOptionExt, Timestamp};
 
 use super::wake::Timer;
 use super::{End, RaftCore};
@@ -35,7 +35,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.expire(now);
         self.finish_turn(now, load)?;
         self.end_campaign();
-        self.end_batch(now);
+        self.awake.batching.end_turn(self.engine.flushed().next_index());
         self.awake.waiter.turned_at = now;
         debug_assert!(self.turn.is_empty(), "a turn submits or answers all that it has gathered");
         Ok(self.stop_if_drained(now)?)

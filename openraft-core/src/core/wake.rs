@@ -40,8 +40,6 @@ pub(super) enum Timer {
     /// The time limit of a write or read ends. This may be too early, because it is not moved when a call is
     /// answered.
     Calls,
-    /// Writes stop waiting for the batch before them.
-    Batch,
     /// The followers get the notice of a commit.
     CommitNotice,
     /// The members are asked again for damaged entries.
@@ -55,10 +53,9 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 7] = [
         Self::Engine,
         Self::Calls,
-        Self::Batch,
         Self::CommitNotice,
         Self::Repair,
         Self::Metrics,
@@ -71,12 +68,7 @@ impl Timer {
         match self {
             // The engine is kept. No call waits in a core that falls asleep.
             Self::Engine | Self::Calls => true,
-            Self::Batch
-            | Self::CommitNotice
-            | Self::Repair
-            | Self::Metrics
-            | Self::StayAwake
-            | Self::Stop => false,
+            Self::CommitNotice | Self::Repair | Self::Metrics | Self::StayAwake | Self::Stop => false,
         }
     }
 }
@@ -171,12 +163,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         .await
     }
 
-    /// Sets the alarm to the earliest timer, and returns its deadline. Four timers are copied here from the
+    /// Sets the alarm to the earliest timer, and returns its deadline. Three timers are copied here from the
     /// values that compute them. The core sets the others when their reason arises.
     fn arm_alarm(&mut self) -> Option<Timestamp> {
-        let (batch, awake) = (self.writes_wait_until(), &mut self.awake);
+        let awake = &mut self.awake;
         awake.timers.set(Timer::Engine, self.engine.next_deadline());
-        awake.timers.set(Timer::Batch, batch);
         awake.timers.set(Timer::CommitNotice, awake.notices.deadline());
         awake.timers.set(Timer::Repair, awake.repair.deadline());
         let earliest = awake.timers.earliest()?;
