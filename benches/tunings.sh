@@ -24,7 +24,7 @@ declare -A tunings=(
     [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
     [http1]="YieldWhileWritesArrive NoWakeForFlush HeartbeatsLeftOut JoinMessages"
     [http2]="RequestsInConnectionTask GatherFrames"
-    [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals AwakeAfterWrite"
+    [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals"
 )
 kinds=(memory http1 http2 groups)
 if [ $# -gt 0 ]; then

@@ -14,7 +14,7 @@ use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use openraft_adapters::{Alarm, EntryPayload, RaftTypeConfig, Tuning};
+use openraft_adapters::{Alarm, RaftTypeConfig, Tuning};
 use openraft_engine::Timestamp;
 use tokio::task::coop;
 
@@ -28,9 +28,6 @@ const LONG_PAUSE: Duration = Duration::from_secs(10);
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
 /// The longest sleep, for a core without a deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
-/// How long a core keeps its task after a write. On a busy node, groups rest after a fifth of a second. To
-/// fall asleep and wake up between their writes would cost more than the writes.
-const AWAKE_AFTER_WRITE: Duration = Duration::from_secs(1);
 
 /// A reason to begin a turn although nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +43,7 @@ pub(super) enum Timer {
     Repair,
     /// Metrics that have changed are published.
     Metrics,
-    /// The core may sleep again, after a write or after it has tried to reach its followers.
+    /// The core may sleep again, after it has tried to reach its followers.
     StayAwake,
     /// A node that shuts down stops, even if writes are under way.
     Stop,
@@ -93,12 +90,6 @@ impl Timers {
     #[inline]
     pub(super) fn set_if_earlier(&mut self, timer: Timer, deadline: Timestamp) {
         self.set(timer, Some(self.get(timer).map_or(deadline, |set| set.min(deadline))));
-    }
-
-    /// Sets the timer, unless it is set to a later time.
-    #[inline]
-    fn set_if_later(&mut self, timer: Timer, deadline: Timestamp) {
-        self.set(timer, self.get(timer).max(Some(deadline)));
     }
 
     #[inline]
@@ -194,7 +185,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             && !self.kept.campaign.is_under_way()
     }
 
-    /// Sets [`Timer::StayAwake`]. Called before a turn submits its entries.
+    /// Sets [`Timer::StayAwake`] at the end of a turn.
     pub(super) fn stay_awake(&mut self, now: Timestamp) {
         if self.host.is_none() {
             return;
@@ -208,15 +199,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             timers.set(Timer::StayAwake, None);
         }
         if retries && !retried {
-            timers.set_if_later(Timer::StayAwake, now + pace.backoff_max + pace.rpc_timeout);
-        }
-        // Only proposals count as writes. After a start, every group appends an entry of its new leader, and
-        // thousands of them must not be awake at once.
-        if let Some((_, entries)) = &self.turn.append
-            && entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
-            && Tuning::AwakeAfterWrite.is_on()
-        {
-            timers.set_if_later(Timer::StayAwake, now + AWAKE_AFTER_WRITE);
+            timers.set(Timer::StayAwake, Some(now + pace.backoff_max + pace.rpc_timeout));
         }
     }
 
@@ -268,9 +251,8 @@ mod tests {
         let mut timers = Timers::default();
         for secs in [2, 1, 3, 2] {
             timers.set_if_earlier(Timer::Calls, at(secs));
-            timers.set_if_later(Timer::StayAwake, at(secs));
         }
-        assert_eq!((timers.get(Timer::Calls), timers.get(Timer::StayAwake)), (Some(at(1)), Some(at(3))));
+        assert_eq!(timers.get(Timer::Calls), Some(at(1)));
     }
 
     #[test]

@@ -63,25 +63,6 @@ async fn a_group_that_is_written_to_again_and_again_does_not_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_write_every_replica_keeps_its_task_for_a_second_even_if_the_group_rests_sooner() {
-    let config = Config {
-        rest_ms: Some(REST.as_millis() as u64),
-        heartbeat_interval_ms: 10,
-        election_timeout_min_ms: 50,
-        election_timeout_max_ms: 100,
-        ..Config::default()
-    };
-    let cluster = Cluster::start(3, config).await;
-    let leader = cluster.leader().await;
-    all_asleep(&cluster).await;
-    cluster.raft(leader).client_write("x".into()).await.unwrap();
-    for (after_ms, asleep) in [(950, 0), (100, 3)] {
-        tokio::time::sleep(Duration::from_millis(after_ms)).await;
-        assert_eq!(cluster.nodes.values().map(|node| node.sleepers.count()).sum::<usize>(), asleep);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn followers_that_sleep_elect_another_leader_when_they_are_told_or_when_their_rest_is_over() {
     for told in [true, false] {
         let mut cluster = start().await;
