@@ -22,9 +22,9 @@ programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
     [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
-    [http1]="YieldWhileWritesArrive NoWakeForFlush HeartbeatsLeftOut JoinMessages"
+    [http1]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
     [http2]="RequestsInConnectionTask GatherFrames"
-    [groups]="HeartbeatLimit HeartbeatsLeftOut NoWakeForFlush SavedIntervals"
+    [groups]="HeartbeatLimit HeartbeatsLeftOut SavedIntervals"
 )
 kinds=(memory http1 http2 groups)
 if [ $# -gt 0 ]; then

@@ -112,8 +112,6 @@ pub struct Config {
     /// Default 1. A change is published after this time at the latest. A new leader or membership is
     /// published at once. 0 means: after every turn. On a busy node in memory, that can cost up to a third of
     /// its writes per second.
-    ///
-    /// A leader may notice its own flush up to one heartbeat interval late.
     pub metrics_interval_ms: u64,
     /// Whether an idle leader asks its followers to rest, and for how many milliseconds. While they rest,
     /// they do not campaign, and the leader sends a heartbeat only after half of this time. This makes idle

@@ -9,6 +9,7 @@ use crate::{LogIdOptionExt, Node, NodeId};
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether [`handle_log_flushed`](Self::handle_log_flushed) may order anything now. It does not while
     /// this node leads and can commit and apply nothing more before a follower reports.
+    #[deprecated(note = "delaying flushes gains too little: pass each one to the engine when it arrives")]
     pub fn awaits_flush(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return true };
         let (lane, committed) = (&self.state.lane, self.state.committed.next_index());

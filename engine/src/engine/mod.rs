@@ -309,6 +309,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// If write `io` was never ordered.
     pub fn handle_log_flushed(&mut self, now: Timestamp, io: u64) {
         self.enter("handle_log_flushed");
+        #[expect(deprecated, reason = "drivers may still rely on it")]
         let unawaited = cfg!(debug_assertions) && !self.awaits_flush();
         let ordered = self.commands.len();
         self.state.lane.flushed_through(io);

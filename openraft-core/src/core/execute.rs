@@ -8,6 +8,7 @@ use super::RaftCore;
 use crate::Fatal;
 use crate::apply::applier::StateMachineCommand;
 use crate::host::heartbeat_limit::Load;
+use crate::inbox::message::Notification;
 use crate::log::tail::LogProgress;
 use crate::observe::leadership::LeaderView;
 
@@ -177,6 +178,6 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// The completion of write `io`.
     fn flushed(&self, io: u64) -> IoFlushed {
         let inbox = self.inbox.clone();
-        IoFlushed::new(move |result| inbox.flushed(io, result))
+        IoFlushed::new(move |result| inbox.notify(Notification::LogFlushed { io, result }))
     }
 }

@@ -3,7 +3,7 @@
 //! A core begins a turn for one of three reasons:
 //!
 //! 1. The last turn has left work.
-//! 2. Something arrives in its inbox, except for a flush that a leader does not [await](RaftCore::awaited).
+//! 2. Something arrives in its inbox.
 //! 3. The earliest [`Timer`] is due.
 //!
 //! Until then its task waits. If its group is at rest and nothing is under way, it
@@ -14,13 +14,13 @@ use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use openraft_adapters::{Alarm, RaftTypeConfig, Tuning};
+use openraft_adapters::{Alarm, RaftTypeConfig};
 use openraft_engine::Timestamp;
 use tokio::task::coop;
 
 use super::{End, RaftCore};
 use crate::Fatal;
-use crate::inbox::{Awaited, Closed, Queues};
+use crate::inbox::{Closed, Queues};
 
 /// If its next deadline is at least this far away, a core frees its empty buffers.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
@@ -135,7 +135,6 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if next.is_none_or(|next| next.since(self.awake.waiter.turned_at) >= LONG_PAUSE) {
             self.give_back_buffers();
         }
-        let awaited = self.awaited();
         let (inbox, awake) = (&self.inbox, &mut self.awake);
         let mut turned_at = Some(awake.waiter.turned_at);
         poll_fn(|context| {
@@ -143,7 +142,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let turned_at = turned_at.take();
             // A core that always finds work lets others run now and then.
             let busy = ready!(coop::poll_proceed(context));
-            match inbox.poll_take(context, awaited, &mut awake.taken) {
+            match inbox.poll_take(context, &mut awake.taken) {
                 Poll::Pending => ready!(awake.waiter.alarm.poll(context, turned_at)),
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(Closed)) => return Poll::Ready(Err(Fatal::Stopped.into())),
@@ -165,14 +164,6 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         awake.waiter.alarm.checked(awake.waiter.turned_at);
         awake.waiter.alarm.arm(&self.env, earliest);
         Some(earliest)
-    }
-
-    /// Decides whether a flush wakes the core. With a log on disk, a leader so saves one of the four turns of
-    /// a write. It handles the flush at the latest when its next heartbeat is due.
-    fn awaited(&self) -> Awaited {
-        // If writes are traced, the core must note the time of the flush at once.
-        let flush = self.engine.awaits_flush() || self.awake.spans.any_is_open();
-        Awaited { flush: flush || !Tuning::NoWakeForFlush.is_on() }
     }
 
     /// Whether the core may sleep until its next deadline, unless something comes.

@@ -1,8 +1,7 @@
 //! `Inbox`: the queues in which everything for the core waits. The core empties them all at once.
 //!
 //! Callers, peers, replication and I/O put their messages here, and wake the core if it sleeps. The core
-//! exchanges its own empty queues for the full ones. So a message costs one short lock and no allocation. A
-//! leader is not woken for a flush with which it could do nothing ([`Awaited`]).
+//! exchanges its own empty queues for the full ones. So a message costs one short lock and no allocation.
 //!
 //! The queues have no limits of their own, because each source has one: the memory budget for writes and for
 //! entries from peers, the gate for messages from peers, one message for each caller that waits, one report
@@ -21,7 +20,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use openraft_adapters::{RaftTypeConfig, StorageError};
+use openraft_adapters::RaftTypeConfig;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -91,7 +90,7 @@ struct InboxState<C: RaftTypeConfig> {
 /// A core that waits for something to do.
 enum Idle {
     /// Its task waits.
-    Waits(Waker, Awaited),
+    Waits(Waker),
     /// It has no task: see [`Sleepers`](crate::Sleepers).
     Sleeps(SleepSlot),
 }
@@ -99,17 +98,10 @@ enum Idle {
 impl Idle {
     fn wake(self) {
         match self {
-            Self::Waits(task, _) => task.wake(),
+            Self::Waits(task) => task.wake(),
             Self::Sleeps(slot) => slot.wake(),
         }
     }
-}
-
-/// What wakes the core only on request. Otherwise it stays in the inbox until the next turn.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Awaited {
-    /// The log store has made entries durable.
-    pub(crate) flush: bool,
 }
 
 /// The core has ended, or must end because the node was abandoned.
@@ -155,24 +147,12 @@ impl<C: RaftTypeConfig> Inbox<C> {
 
     /// Adds something to the queues and wakes the core.
     fn put(&self, put: impl FnOnce(&mut Queues<C>)) -> Result<(), Closed> {
-        self.put_and_wake_if(|_| true, put)
-    }
-
-    /// Adds something to the queues. Wakes the core if it sleeps, or if it waits for this.
-    fn put_and_wake_if(
-        &self,
-        is_awaited: impl FnOnce(Awaited) -> bool,
-        put: impl FnOnce(&mut Queues<C>),
-    ) -> Result<(), Closed> {
         let mut inner = self.inner.lock();
         if inner.closed {
             return Err(Closed);
         }
         put(&mut inner.waiting);
-        let idle = inner.idle.take_if(|idle| match idle {
-            Idle::Waits(_, awaited) => is_awaited(*awaited),
-            Idle::Sleeps(_) => true,
-        });
+        let idle = inner.idle.take();
         drop(inner);
         if let Some(core) = idle {
             core.wake();
@@ -183,15 +163,6 @@ impl<C: RaftTypeConfig> Inbox<C> {
     /// Tells the core the result of its own I/O. If the core has ended, the result is dropped.
     pub(crate) fn notify(&self, notification: Notification<C>) {
         let _ = self.put(|waiting| waiting.notifications.push_back(notification));
-    }
-
-    /// Tells the core that the log store has completed write `io`. A failure always wakes it.
-    pub(crate) fn flushed(&self, io: u64, result: Result<(), StorageError>) {
-        let failed = result.is_err();
-        let _ = self.put_and_wake_if(
-            |awaited| awaited.flush || failed,
-            |waiting| waiting.notifications.push_back(Notification::LogFlushed { io, result }),
-        );
     }
 
     /// Sends a message to the core.
@@ -256,22 +227,17 @@ impl<C: RaftTypeConfig> Inbox<C> {
     }
 
     /// Moves everything that waits to `taken`. If nothing waits, the task of `context` is woken when
-    /// something arrives, except for flushes that are not `awaited`. Only the core may call this.
+    /// something arrives. Only the core may call this.
     ///
     /// # Errors
     /// If the node was abandoned and nothing waits.
-    pub(crate) fn poll_take(
-        &self,
-        context: &Context<'_>,
-        awaited: Awaited,
-        taken: &mut Queues<C>,
-    ) -> Poll<Result<(), Closed>> {
+    pub(crate) fn poll_take(&self, context: &Context<'_>, taken: &mut Queues<C>) -> Poll<Result<(), Closed>> {
         let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
             if inner.abandoned {
                 return Poll::Ready(Err(Closed));
             }
-            inner.idle = Some(Idle::Waits(context.waker().clone(), awaited));
+            inner.idle = Some(Idle::Waits(context.waker().clone()));
             return Poll::Pending;
         }
         taken.refill(&mut inner.waiting);
@@ -316,16 +282,12 @@ impl<C: RaftTypeConfig> Inbox<C> {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::task::Wake;
 
     use futures::FutureExt;
     use openraft_engine::LogId;
 
     use super::*;
     use crate::T;
-
-    const ALL: Awaited = Awaited { flush: true };
 
     fn applied(index: u64) -> Notification<T> {
         Notification::Applied { log_id: LogId::new(1, 1, index) }
@@ -356,43 +318,17 @@ mod tests {
     async fn the_core_sleeps_until_something_comes_or_nobody_is_left_to_send_it() {
         let inbox = Inbox::<T>::new();
         let mut taken = Queues::default();
-        assert!(poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).now_or_never().is_none());
+        assert!(poll_fn(|context| inbox.poll_take(context, &mut taken)).now_or_never().is_none());
         let sender = inbox.clone();
         let send = async move { sender.notify(applied(1)) };
-        let (woken, ()) = tokio::join!(poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)), send);
+        let (woken, ()) = tokio::join!(poll_fn(|context| inbox.poll_take(context, &mut taken)), send);
         woken.unwrap();
         assert_eq!(indexes(&taken), [1]);
         // What arrived before is still handled.
         inbox.notify(applied(2));
         inbox.abandon();
-        poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).await.unwrap();
-        poll_fn(|context| inbox.poll_take(context, ALL, &mut taken)).await.unwrap_err();
-    }
-
-    #[test]
-    fn a_flush_wakes_the_core_only_if_it_is_awaited_or_has_failed() {
-        struct Woken(AtomicBool);
-        impl Wake for Woken {
-            fn wake(self: Arc<Self>) {
-                self.0.store(true, Ordering::Relaxed);
-            }
-        }
-        let wakes = |flush, put: fn(&Inbox<T>)| {
-            let (inbox, mut taken, woken) = (Inbox::new(), Queues::default(), Arc::new(Woken(false.into())));
-            let (waker, awaited) = (Waker::from(woken.clone()), Awaited { flush });
-            assert!(inbox.poll_take(&Context::from_waker(&waker), awaited, &mut taken).is_pending());
-            put(&inbox);
-            assert!(inbox.take_any(&mut taken).unwrap(), "the next turn finds it");
-            woken.0.load(Ordering::Relaxed)
-        };
-        for flush in [false, true] {
-            assert_eq!(wakes(flush, |inbox| inbox.flushed(1, Ok(()))), flush);
-            assert!(wakes(flush, |inbox| inbox.flushed(1, Err(StorageError::message("a write", "no")))));
-            assert!(wakes(flush, |inbox| {
-                inbox.flushed(1, Ok(()));
-                inbox.send(RaftMsg::UpdateReplicationMatched { target: 2, session: 1 }).unwrap();
-            }));
-        }
+        poll_fn(|context| inbox.poll_take(context, &mut taken)).await.unwrap();
+        poll_fn(|context| inbox.poll_take(context, &mut taken)).await.unwrap_err();
     }
 
     #[test]

@@ -42,11 +42,6 @@ impl WriteSpans {
         }
     }
 
-    /// Whether any write has a span now.
-    pub(crate) fn any_is_open(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// All entries before `end` are durable on this node.
     pub(crate) fn durable(&mut self, end: u64) {
         if let Some(spans) = &mut self.0 {

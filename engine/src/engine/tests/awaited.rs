@@ -1,7 +1,7 @@
 //! Tests of what a leader waits for. With debug assertions, every flush in all tests also checks
 //! `awaits_flush`.
 
-#![expect(deprecated, reason = "drivers may still call `awaits_reports`")]
+#![expect(deprecated, reason = "drivers may still call `awaits_flush` and `awaits_reports`")]
 
 use super::bench::Bench;
 
