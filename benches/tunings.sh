@@ -23,7 +23,7 @@ kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
     [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
     [http1]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
-    [http2]="RequestsInConnectionTask GatherFrames"
+    [http2]="GatherFrames"
     [groups]="HeartbeatLimit HeartbeatsLeftOut SavedIntervals"
 )
 kinds=(memory http1 http2 groups)

@@ -18,7 +18,6 @@ pub enum Tuning {
     SpareFollowers,
     SavedIntervals,
     WatchPause,
-    RequestsInConnectionTask,
     GatherFrames,
     JoinMessages,
 }
@@ -47,7 +46,6 @@ mod switches {
         SpareFollowers,
         SavedIntervals,
         WatchPause,
-        RequestsInConnectionTask,
         GatherFrames,
         JoinMessages,
     ];

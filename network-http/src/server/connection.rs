@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::Request;
 use hyper::body::Incoming;
+use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -18,8 +19,6 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::answer::Answered;
 use super::application::Application;
-use super::executor::Requests;
-use super::executor::one_task::OneTask;
 use super::origin::Origin;
 use super::places::ConnectionPlace;
 use super::routing;
@@ -27,6 +26,7 @@ use super::shared::{Phase, SharedServer, reached};
 use super::visitor::Visitor;
 use crate::options::{HTTP2_FRAME_BYTES, ServerLimits};
 use crate::role::Role;
+use crate::task;
 use crate::tls::{Connection, Tls, TlsMode};
 
 /// How many requests may be under way on one HTTP/2 connection.
@@ -77,7 +77,7 @@ pub(super) async fn run(
     });
     let (limits, phase, of_requests) = (server.limits.clone(), server.phase.clone(), origin.clone());
     let handler = move |request| routing::handle(request, &server, &*app, &of_requests);
-    in_one_task(stream, Box::new(handler), limits, phase, origin).await;
+    serve(stream, Box::new(handler), limits, phase, origin).await;
 }
 
 /// Without probes, TCP never notices that the machine at the other end has gone.
@@ -90,33 +90,17 @@ fn prepare(stream: &TcpStream) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
-/// Runs the connection and its short requests.
-fn in_one_task(
-    stream: Connection,
-    handler: Handler,
-    limits: ServerLimits,
-    phase: watch::Receiver<Phase>,
-    origin: Arc<Origin>,
-) -> BoxFuture<'static, ()> {
-    let (task, connection_and_requests) = OneTask::new();
-    task.add(Box::pin(serve(stream, handler, Requests::new(task.clone()), limits, phase, origin)));
-    connection_and_requests
-}
-
 async fn serve(
     stream: Connection,
     handler: Handler,
-    requests: Requests,
     limits: ServerLimits,
     phase: watch::Receiver<Phase>,
     origin: Arc<Origin>,
 ) {
     let (remote, used) = (origin.remote, &AtomicBool::new(false));
-    let builder = builder(&limits, requests.clone());
+    let builder = builder(&limits);
     let service = service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
-        // hyper calls the service first, and then starts the request.
-        requests.note_path(request.uri().path());
         handler(request)
     });
     let connection = builder.serve_connection(TokioIo::new(stream), service);
@@ -190,8 +174,18 @@ async fn accept(
     }
 }
 
-fn builder(limits: &ServerLimits, requests: Requests) -> auto::Builder<Requests> {
-    let mut builder = auto::Builder::new(requests);
+/// Starts each request of an HTTP/2 connection in a task of its own.
+#[derive(Clone)]
+struct RequestTasks;
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestTasks {
+    fn execute(&self, request: F) {
+        task::spawn(request);
+    }
+}
+
+fn builder(limits: &ServerLimits) -> auto::Builder<RequestTasks> {
+    let mut builder = auto::Builder::new(RequestTasks);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.header_timeout);
     builder
         .http2()

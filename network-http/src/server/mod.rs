@@ -8,7 +8,6 @@
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other
 //!   end.
-//! - `executor`: in which task each request runs.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
 //!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
@@ -23,7 +22,6 @@ mod answer;
 mod application;
 mod connection;
 mod cores;
-mod executor;
 mod guard;
 mod intake;
 mod listeners;
