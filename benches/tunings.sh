@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
 # What each tuning gains: the rate with all tunings divided by the rate without one.
 #
-#   benches/tunings.sh                                     # all of it, about 10 minutes after the build
+#   benches/tunings.sh                                     # all of it, about 4 minutes after the build
 #   PAIRS=100 benches/tunings.sh memory ApplyNow YieldOnce # one kind of load, and these tunings
 #
 # The kinds of load:
 #   memory   three nodes in one process, with logs in memory; 1 and 64 clients
-#   http1    three processes of raft-kv on disk; puts of 64 clients, each with a connection of its own
-#   http2    the same, but the clients share ten HTTP/2 connections
+#   kv       three processes of raft-kv on disk; puts of 64 clients, each with a connection of its own
 #   groups   three nodes in one process with GROUP_COUNT (1000) groups on disk; 64 clients write to them at random
 #
 # A tuning is switched off and on in one running cluster, in PAIRS pairs of short slices. Printed are the median of the pairs' ratios and
@@ -22,11 +21,10 @@ programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
     [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
-    [http1]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
-    [http2]="GatherFrames"
+    [kv]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
     [groups]="HeartbeatLimit HeartbeatsLeftOut SavedIntervals"
 )
-kinds=(memory http1 http2 groups)
+kinds=(memory kv groups)
 if [ $# -gt 0 ]; then
     [ -v "tunings[$1]" ] || { echo "the kinds of load are: ${kinds[*]}" >&2; exit 2; }
     kinds=("$1")
@@ -34,7 +32,7 @@ if [ $# -gt 0 ]; then
 fi
 cargo build --release --locked -q -p raft-kv -p openraft-bench -p openraft-adapters \
     --features openraft-adapters/tuning-switches
-[[ ${kinds[*]} != *http* ]] || cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
+[[ ${kinds[*]} != *kv* ]] || cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
 
 pids=()
 end_all() {
@@ -59,8 +57,8 @@ start_kv() {
     local n base=$((20000 + RANDOM % 10000)) cluster=''
     for n in 1 2 3; do cluster+=${cluster:+,}$n=127.0.0.1:$((base + n)); done
     for n in 1 2 3; do
-        "$programs/raft-kv" serve --id $n --data "$dir/$kind-$n" --listen "127.0.0.1:$((base + n))" --cluster "$cluster" \
-            >"$dir/$kind-$n.log" 2>&1 &
+        "$programs/raft-kv" serve --id $n --data "$dir/kv-$n" --listen "127.0.0.1:$((base + n))" --cluster "$cluster" \
+            >"$dir/kv-$n.log" 2>&1 &
         pids+=($!)
     done
     "$programs/raft-kv" put -e "127.0.0.1:$((base + 1))" key value >/dev/null
@@ -74,11 +72,10 @@ for kind in "${kinds[@]}"; do
             measure "memory, clients: $clients" 120 --clients $clients --warm-up-ms 5 --slice-ms 15
         done
         ;;
-    http1 | http2)
+    kv)
         start_kv
-        [ "$kind" = http1 ] && system=raft-kv-http1 || system=raft-kv
-        measure "raft-kv over $kind" 60 --command \
-            "$kv_load --system $system --target $leader --operation put --connections 10 --warm-up-ms 30 --seconds 0.08"
+        measure "raft-kv" 60 --command \
+            "$kv_load --system raft-kv-http1 --target $leader --operation put --warm-up-ms 30 --seconds 0.08"
         ;;
     groups)
         measure "${GROUP_COUNT:-1000} groups" 80 --groups "${GROUP_COUNT:-1000}" --disk "$dir" --warm-up-ms 40 --slice-ms 60

@@ -18,7 +18,6 @@ pub enum Tuning {
     SpareFollowers,
     SavedIntervals,
     WatchPause,
-    GatherFrames,
     JoinMessages,
 }
 
@@ -46,7 +45,6 @@ mod switches {
         SpareFollowers,
         SavedIntervals,
         WatchPause,
-        GatherFrames,
         JoinMessages,
     ];
 

@@ -5,7 +5,7 @@
 //! - `renewal`: when changed files are taken into use. `trust`: which connections that closes.
 //! - `expiry`: when the certificates end. `validity` reads their dates.
 //! - `handshake`: the handshake of each side.
-//! - `stream`: a connection, encrypted or not. `gather`: writes its frames to the socket together.
+//! - `stream`: a connection, encrypted or not.
 //! - `plain_text`: who does not use TLS yet.
 //! - `names`: whether a certificate is that of a certain node, and which role it has.
 //! - `explain`: what an error of the handshake means, for an operator.
@@ -19,7 +19,6 @@ mod error;
 mod expiry;
 mod explain;
 mod files;
-mod gather;
 mod handshake;
 mod names;
 mod plain_text;

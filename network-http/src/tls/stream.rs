@@ -11,11 +11,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-use super::gather::Gathering;
 use super::names::Shown;
 use super::trust::{Half, Trust};
 
-type Stream = Gathering<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// A connection to another program, with or without TLS.
 #[derive(Debug)]
@@ -30,7 +29,7 @@ pub struct Connection {
 
 impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
-        Self { stream: Gathering::new(Either::Left(stream)), shown: None, trust: None, round_trip: None }
+        Self { stream: Either::Left(stream), shown: None, trust: None, round_trip: None }
     }
 
     pub(super) fn encrypted(
@@ -38,7 +37,7 @@ impl Connection {
         shown: Option<Shown>,
         trust: Option<Trust>,
     ) -> Self {
-        Self { stream: Gathering::new(Either::Right(Box::new(stream))), shown, trust, round_trip: None }
+        Self { stream: Either::Right(Box::new(stream)), shown, trust, round_trip: None }
     }
 
     pub(super) fn dialled_in(self, round_trip: Duration) -> Self {
@@ -47,7 +46,7 @@ impl Connection {
 
     /// The TCP connection below.
     pub(crate) fn tcp(&self) -> &TcpStream {
-        match self.stream.get_ref() {
+        match &self.stream {
             Either::Left(stream) => stream,
             Either::Right(stream) => stream.get_ref().0,
         }
