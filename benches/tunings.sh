@@ -20,9 +20,9 @@ cd "$(dirname "$0")/.."
 programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
-    [memory]="YieldOnce ApplyNow SpareFollowers SavedIntervals"
+    [memory]="YieldOnce ApplyNow SpareFollowers"
     [kv]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
-    [groups]="HeartbeatLimit HeartbeatsLeftOut SavedIntervals"
+    [groups]="HeartbeatLimit HeartbeatsLeftOut"
 )
 kinds=(memory kv groups)
 if [ $# -gt 0 ]; then

@@ -16,7 +16,6 @@ pub enum Tuning {
     HeartbeatLimit,
     HeartbeatsLeftOut,
     SpareFollowers,
-    SavedIntervals,
     WatchPause,
     JoinMessages,
 }
@@ -43,7 +42,6 @@ mod switches {
         HeartbeatLimit,
         HeartbeatsLeftOut,
         SpareFollowers,
-        SavedIntervals,
         WatchPause,
         JoinMessages,
     ];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft_adapters::{RaftTypeConfig, Tuning};
+use openraft_adapters::RaftTypeConfig;
 use openraft_engine::{Misfit, ServerState, Timestamp};
 
 use super::RaftCore;
@@ -15,8 +15,8 @@ use crate::observe::metrics::{Updated, set};
 use crate::observe::role_log;
 use crate::{Fatal, RaftMetrics};
 
-/// After a pause, this many further turns publish their metrics at once. They are enough for a single write
-/// or heartbeat, for which a timer would cost more.
+/// After a pause, this many further turns publish their metrics at once. They are enough for a single write,
+/// so its caller finds it in the metrics without delay.
 const SAVED_INTERVALS: u32 = 7;
 
 /// The metrics whose changes are logged.
@@ -57,8 +57,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.requires_token.store(urgent.requires_token, Ordering::Release);
         }
         // Intervals in which nothing was published are saved for the next turns.
-        let saved = if Tuning::SavedIntervals.is_on() { SAVED_INTERVALS } else { 0 };
-        let unused = now.since(beat).saturating_sub(interval.saturating_mul(saved));
+        let unused = now.since(beat).saturating_sub(interval.saturating_mul(SAVED_INTERVALS));
         self.kept.published_at = (beat + unused).min(now);
         self.awake.urgent = urgent;
         self.awake.timers.set(Timer::Metrics, None);
