@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::RaftCore;
 use super::wake::Timer;
-use crate::inbox::message::{PeerCall, ReadFailure, ReadResult};
+use crate::inbox::message::{PeerCall, RaftMsg, ReadFailure, ReadResult};
 use crate::{Fatal, ForwardToLeader, WriteError};
 
 /// A caller that waits for the engine's answer. If the caller has given up, the answer is dropped.
@@ -123,6 +123,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         // What was taken from the inbox is older than what is still in it.
         let taken = std::mem::take(&mut self.awake.taken);
         let queued = self.inbox.close();
+        for message in taken.messages.iter().chain(&queued.messages) {
+            if let RaftMsg::AppendEntries { request, .. } = message {
+                self.budget.release(request.entries.weight());
+            }
+        }
         for write in taken.writes.into_iter().chain(queued.writes) {
             let error = match fatal {
                 Fatal::Stopped => self.left_to_another(),

@@ -40,7 +40,9 @@ struct TailState<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Drop for Tail<C> {
     fn drop(&mut self) {
-        self.budget.tail_changed(self.inner.lock().weight, 0);
+        let inner = self.inner.get_mut();
+        self.budget.tail_changed(inner.weight, 0);
+        self.budget.release(inner.settled.behind);
     }
 }
 

@@ -61,6 +61,21 @@ async fn writes_to_a_node_that_has_ended_take_nothing_of_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_ends_with_a_full_budget_gives_it_back() {
+    let cluster = Cluster::start(3, small()).await;
+    let leader = cluster.leader().await;
+    cluster.router.isolate(leader);
+    let writes = fill(&cluster, leader).await;
+    let raft = cluster.raft(leader);
+    raft.shutdown().await.unwrap();
+    writes.await.unwrap();
+    // Its tasks end a moment later.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let limit = raft.metrics().borrow().held_bytes_limit;
+    drop(raft.reserve(limit).unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_bursts_and_refusals_nothing_is_held() {
     let cluster = Cluster::start(3, small()).await;
     let leader = cluster.leader().await;
