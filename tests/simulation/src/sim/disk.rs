@@ -333,6 +333,11 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> RaftLogStorage<C> for Si
         Ok(state)
     }
 
+    /// A leader spares followers only if its log is not on a disk. Both kinds are simulated.
+    fn is_on_disk(&self) -> bool {
+        (self.disk.replica.node_id + self.life / 2).is_multiple_of(2)
+    }
+
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
         Arc::new(SimReader { disk: self.disk.clone(), inner: self.inner.reader() })
     }
