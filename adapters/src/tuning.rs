@@ -16,7 +16,6 @@ pub enum Tuning {
     HeartbeatLimit,
     HeartbeatsLeftOut,
     SpareFollowers,
-    WatchPause,
     JoinMessages,
 }
 
@@ -42,7 +41,6 @@ mod switches {
         HeartbeatLimit,
         HeartbeatsLeftOut,
         SpareFollowers,
-        WatchPause,
         JoinMessages,
     ];
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use litemap::LiteMap;
-use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig, Tuning};
+use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig};
 use openraft_engine::{Replica, StoreId};
 
 use crate::lifecycle::replicas::Replicas;
@@ -23,11 +23,8 @@ const MISSES: u32 = 2;
 /// How many groups a question names, and how many leaders its answer wakes. The next question is for the next
 /// ones.
 const NAMED: usize = 1_000;
-/// How many replicas are told at once that their leader may have failed, and the pause before the next ones.
-/// So they do not all campaign at the same time.
+/// How many leaders are told at once that a follower is back, and the pause before the next ones.
 const TOLD_AT_ONCE: usize = 64;
-const PAUSE: Duration = Duration::from_millis(100);
-/// The same pause for leaders that are woken because a follower is back, which is less work than an election.
 const WAKE_PAUSE: Duration = Duration::from_millis(25);
 
 /// Starts the task, which ends with the groups. It is apart from the main task, whose work is slow just when
@@ -104,14 +101,10 @@ impl<C: RaftTypeConfig> Watched<C> {
                 }
             }
         }
-        for some in doubted.chunks(TOLD_AT_ONCE) {
-            for running in replicas.running_of(some) {
-                // A replica that has ended needs no leader.
-                let _ = running.raft.trigger().doubt_leader().await;
-            }
-            if doubted.len() > TOLD_AT_ONCE && Tuning::WatchPause.is_on() {
-                replicas.parts.env.sleep(PAUSE).await;
-            }
+        // They do not all campaign at the same time, because a campaign needs a ticket.
+        for running in replicas.running_of(&doubted) {
+            // A replica that has ended needs no leader.
+            let _ = running.raft.trigger().doubt_leader().await;
         }
         for some in woken.chunks(TOLD_AT_ONCE) {
             for running in replicas.running_of(some) {
