@@ -3,6 +3,7 @@
 #
 #   benches/etcd.sh                                    # all of it, about 5 minutes
 #   ROUNDS=1 SECONDS_EACH=2 CLIENTS="64" benches/etcd.sh
+#   ETCD=/opt/etcd/etcd benches/etcd.sh                # beside another build of etcd, such as the newest
 #
 # A round starts all systems, and gives each kind of load to one directly after the other, while the others are idle. The speed of a
 # shared machine changes within seconds, so only figures of the same round are compared. The table shows the medians of ROUNDS, also for ratios.
@@ -12,7 +13,7 @@
 # The floor is `kv-floor`: three processes that make puts durable on a majority, without Raft or a state machine.
 #
 # Needs cargo, curl and a disk directory (DIR, by default under target/, as /tmp is memory on some machines). Installs Debian's
-# etcd-server if there is no etcd. Keeps no data, and ends no process but its own.
+# etcd-server if there is no etcd; that one may be old, so the table names the version. Keeps no data, and ends no process but its own.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,14 +24,16 @@ connections=${CONNECTIONS:-10}
 target=${CARGO_TARGET_DIR:-target}
 load_target=${CARGO_TARGET_DIR:-benches/peers/target}
 load=$load_target/release/kv-load
+etcd=${ETCD:-etcd}
 
-if ! command -v etcd >/dev/null; then
+if [ -z "${ETCD:-}" ] && ! command -v etcd >/dev/null; then
     echo "installing etcd-server" >&2
     apt-get update -qq
     apt-get install -y -qq --no-install-recommends etcd-server >/dev/null
     # The package starts a server of its own where it can: nobody asked for that one.
     systemctl disable --now etcd >/dev/null 2>&1 || true
 fi
+version=$("$etcd" --version | sed -n 's/^etcd Version: //p')
 cargo build --release --locked -q -p raft-kv
 cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load --bin kv-floor
 # A connection for each client and more: the usual 1,024 open files are too few.
@@ -53,7 +56,7 @@ start_etcd() {
     local n cluster=
     for n in 1 2 3; do cluster+=${cluster:+,}n$n=http://127.0.0.1:$((base + 10 + n)); done
     for n in 1 2 3; do
-        etcd --name "n$n" --data-dir "$dir/etcd-$n" --logger zap --log-level error \
+        "$etcd" --name "n$n" --data-dir "$dir/etcd-$n" --logger zap --log-level error \
             --listen-client-urls "http://127.0.0.1:$((base + n))" \
             --advertise-client-urls "http://127.0.0.1:$((base + n))" \
             --listen-peer-urls "http://127.0.0.1:$((base + 10 + n))" \
@@ -161,6 +164,7 @@ spread() {
     sort -g | awk 'NR == 1 { least = $1 } END { printf "%.2f-%.2f\n", least, $1 }'
 }
 
+echo "raft-kv beside etcd $version"
 printf '%-4s %7s | %9s %9s %6s %11s | %8s %8s | %8s %8s %6s | %8s %8s %6s | %8s %8s\n' \
     "" "" "a second" "" "" "" "p50 ms" "" "p99 ms" "" "" "CPU us" "" "" "load's us" "" \
     "" clients raft-kv etcd ratio "all rounds" raft-kv etcd raft-kv etcd ratio raft-kv etcd ratio raft-kv etcd
