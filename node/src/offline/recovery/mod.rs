@@ -275,7 +275,8 @@ impl Survivor {
         }
         // The recovery rewrites the records, and could not be finished without them.
         GroupStore::records(&*self.store)?;
-        let plan = RecoveryPlan::of(&self.examination, &examined);
+        let make_plan = if self.unfinished { RecoveryPlan::to_finish } else { RecoveryPlan::of };
+        let plan = make_plan(&self.examination, &examined);
         if let Some(obstacle) = plan.obstacle() {
             let reason = format!(
                 "{obstacle}. Nothing was changed. Fill it from the directory of another node, recover that one instead, or \

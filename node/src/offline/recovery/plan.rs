@@ -63,20 +63,29 @@ pub(super) enum SnapshotStep {
 impl RecoveryPlan {
     /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
     pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
-        let has_lost =
-            |group: &GroupExamination| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack));
-        let is_incomplete = own.groups.iter().any(has_lost);
+        Self::new(own, sources, |other| own.is_incomplete() && !own.contradicts(other))
+    }
+
+    /// The plan for a directory whose recovery has chosen its state already, and has begun the new cluster.
+    /// That has erased the marks of contradictions, so no log is continued from a source.
+    pub(super) fn to_finish(own: &Examination, sources: &[&Examination]) -> Self {
+        Self::new(own, sources, |_| false)
+    }
+
+    /// `continues` says of a source whether its snapshots may have what `own` has lost at the end of its logs.
+    fn new(own: &Examination, sources: &[&Examination], continues: impl Fn(&Examination) -> bool) -> Self {
+        let continuing: Vec<bool> = sources.iter().map(|other| continues(other)).collect();
         let group_plan = |group: &GroupExamination| {
             let same = sources.iter().enumerate().filter_map(|(source, other)| {
                 let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
                 own.is_of_same_cluster(other).then_some((source, found))
             });
-            (group.group, GroupPlan::of(group, is_incomplete, &same.collect::<Vec<_>>()))
+            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>(), &continuing))
         };
         Self {
             groups: own.groups.iter().map(group_plan).collect(),
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
-            is_incomplete,
+            is_incomplete: own.is_incomplete(),
         }
     }
 
@@ -202,9 +211,9 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
 }
 
 impl GroupPlan {
-    /// In a store that `is_incomplete`, a snapshot beyond the end of the log may have what is lost. So a
-    /// recovery that was interrupted while it copied a snapshot takes that snapshot again.
-    fn of(own: &GroupExamination, is_incomplete: bool, sources: &[(usize, &GroupExamination)]) -> Self {
+    /// The snapshot of a source that is `continuing` counts also beyond the end of the log. So a recovery that
+    /// was interrupted while it copied a snapshot takes that snapshot again.
+    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)], continuing: &[bool]) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
         }
@@ -219,8 +228,7 @@ impl GroupPlan {
         }
         let end = own.last_log_id.next_index().max(own.snapshot.next_index());
         for (source, other) in sources {
-            let has_what_is_lost =
-                |covered: &Id| is_incomplete && covered.index >= end && own.may_lead_to(other, *covered);
+            let has_what_is_lost = |covered: &Id| continuing[*source] && covered.index >= end;
             let fits = other.sound_snapshot().filter(|covered| {
                 Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
             });
@@ -285,6 +293,22 @@ impl KeptState {
 }
 
 impl Examination {
+    /// Whether the directory has lost the end of a log, a vote, or records.
+    fn is_incomplete(&self) -> bool {
+        self.groups.iter().any(|group| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack)))
+    }
+
+    /// Whether the two directories may be of different histories. One group is enough, because a node that
+    /// went on from an old copy did so in all its groups, and purged entries cannot be compared.
+    fn contradicts(&self, other: &Self) -> bool {
+        let differs = |own: &GroupExamination| {
+            let theirs = other.group(own.group).filter(|theirs| theirs.is_of_same_group(own));
+            theirs.is_some_and(|theirs| own.denies_committed_of(theirs) || theirs.denies_committed_of(own))
+        };
+        self.groups.iter().chain(&other.groups).any(|group| group.fault == Some(LogFault::Contradicted))
+            || self.groups.iter().any(differs)
+    }
+
     /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to
     /// one cluster.
     pub(super) fn is_of_same_cluster(&self, other: &Self) -> bool {
@@ -313,12 +337,24 @@ impl GroupExamination {
             && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
     }
 
-    /// Whether the snapshot of `other`, which ends with `covered`, may have all that this replica knows to be
-    /// committed. After a contradiction, or if the two differ in such an entry, it is of another history.
-    fn may_lead_to(&self, other: &Self, covered: Id) -> bool {
-        let committed = self.committed.filter(|hint| self.holds(*hint)).max(self.snapshot).max(self.purged);
-        let agrees = |id: Id| id < covered && other.log_id_at(id.index).is_none_or(|theirs| theirs == id);
-        ![self.fault, other.fault].contains(&Some(LogFault::Contradicted)) && committed.is_none_or(agrees)
+    /// Whether an entry that this replica knows to be committed cannot be in one log with one that `other`
+    /// knows to be committed, or with the entries that lead to that one.
+    fn denies_committed_of(&self, other: &Self) -> bool {
+        let denies = |theirs: Id| {
+            // Along a log, the ids rise with the index.
+            let is_out_of_order = |own: Id| own.index.cmp(&theirs.index) != own.cmp(&theirs);
+            self.known_committed().any(|own| {
+                let is_before = own.index < theirs.index && own.index < other.end_of_log();
+                is_out_of_order(own)
+                    || (is_before && other.log_ids().get(own.index).is_some_and(|id| id != own))
+            })
+        };
+        other.known_committed().any(denies)
+    }
+
+    /// The entries that the replica has noted as committed, has in its snapshot, and has purged last.
+    fn known_committed(&self) -> impl Iterator<Item = Id> {
+        [self.committed.filter(|hint| self.holds(*hint)), self.snapshot, self.purged].into_iter().flatten()
     }
 
     /// The last entry of log or snapshot, whether it can be read or not.

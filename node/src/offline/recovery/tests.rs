@@ -329,6 +329,37 @@ fn the_end_of_a_log_is_not_taken_from_a_directory_that_differs_in_a_committed_en
 
     let of_a_later_term = GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
     assert_eq!(last_kept(of_a_later_term, log(0, 20).with_snapshot(15).purged(15)), id(2, 9));
+    let purged_an_earlier_term =
+        GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20).purged(12).next_term(14) };
+    let of_a_later_term = GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
+    assert_eq!(last_kept(of_a_later_term, purged_an_earlier_term), id(2, 9));
+    let replaced = log(0, 20).next_term(6).with_snapshot(15);
+    assert_eq!(last_kept(shorter(8), replaced), id(1, 15), "its entries of term 2 were never committed");
+}
+
+#[test]
+fn a_contradiction_in_one_group_holds_for_all_groups_of_the_two_directories() {
+    let last_kept = |own, source| {
+        let shorter = GroupExamination { fault: Some(LogFault::SetBack), ..log(0, 9) };
+        let source = dir("b", [log(0, 20).with_snapshot(15).purged(15), source]);
+        RecoveryPlan::of(&dir("a", [shorter, own]), &[&source]).last_kept(0).unwrap()
+    };
+    let committed = |last, group| GroupExamination { committed: Some(last), ..group };
+    let own = || committed(id(1, 8), log(7, 9));
+    assert_eq!(last_kept(own(), committed(id(1, 3), log(7, 4))), id(1, 15), "the source is only behind");
+    assert_eq!(last_kept(own(), committed(id(2, 9), log(7, 9).next_term(6))), id(1, 9));
+    assert_eq!(last_kept(own(), committed(id(2, 7), log(7, 7).next_term(6))), id(1, 9));
+    assert_eq!(last_kept(GroupExamination { fault: Some(LogFault::Contradicted), ..own() }, own()), id(1, 9));
+}
+
+#[test]
+fn a_recovery_that_has_begun_the_new_cluster_fills_damage_and_continues_no_log() {
+    let own = dir("a", [GroupExamination { fault: Some(LogFault::SetBack), ..log(0, 9).damaged(5..6) }]);
+    let plan = RecoveryPlan::to_finish(&own, &[&dir("b", [log(0, 20).with_snapshot(15)])]);
+    assert_eq!(
+        plan.groups[&0],
+        GroupPlan::Kept(KeptState { fills: vec![(5..6, 0)], cut: 10..10, ..upto(9) })
+    );
 }
 
 #[test]
