@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What each tuning gains: the rate with all tunings divided by the rate without one.
 #
-#   benches/tunings.sh                                     # all of it, about 4 minutes after the build
+#   benches/tunings.sh                                     # all of it
 #   PAIRS=100 benches/tunings.sh memory ApplyNow YieldOnce # one kind of load, and these tunings
 #
 # The kinds of load:

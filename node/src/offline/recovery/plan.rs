@@ -66,13 +66,14 @@ impl RecoveryPlan {
         Self::new(own, sources, |other| own.is_incomplete() && !own.contradicts(other))
     }
 
-    /// The plan for a directory whose recovery has chosen its state already, and has begun the new cluster.
-    /// That has erased the marks of contradictions, so no log is continued from a source.
+    /// The plan for a directory whose recovery was interrupted after it had begun the new cluster. That step
+    /// erases the marks of contradictions, so this plan takes nothing from beyond the end of a log.
     pub(super) fn to_finish(own: &Examination, sources: &[&Examination]) -> Self {
         Self::new(own, sources, |_| false)
     }
 
-    /// `continues` says of a source whether its snapshots may have what `own` has lost at the end of its logs.
+    /// `continues` tells for each source whether its snapshots may replace what `own` has lost at the end of
+    /// its logs.
     fn new(own: &Examination, sources: &[&Examination], continues: impl Fn(&Examination) -> bool) -> Self {
         let continuing: Vec<bool> = sources.iter().map(|other| continues(other)).collect();
         let group_plan = |group: &GroupExamination| {
@@ -211,8 +212,8 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
 }
 
 impl GroupPlan {
-    /// The snapshot of a source that is `continuing` counts also beyond the end of the log. So a recovery that
-    /// was interrupted while it copied a snapshot takes that snapshot again.
+    /// If `continuing` is true for a source, its snapshot may also end beyond the log of `own`. So a recovery
+    /// that was interrupted while it copied a snapshot takes that snapshot again.
     fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)], continuing: &[bool]) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
@@ -337,8 +338,9 @@ impl GroupExamination {
             && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
     }
 
-    /// Whether an entry that this replica knows to be committed cannot be in one log with one that `other`
-    /// knows to be committed, or with the entries that lead to that one.
+    /// Whether the two replicas disagree about what is committed. They do if their committed ids cannot be in
+    /// one log, or if the committed part of the log of `other` has another id where this replica has a
+    /// committed one.
     fn denies_committed_of(&self, other: &Self) -> bool {
         let denies = |theirs: Id| {
             // Along a log, the ids rise with the index.

@@ -327,12 +327,11 @@ fn the_end_of_a_log_is_not_taken_from_a_directory_that_differs_in_a_committed_en
     let found = compare([shorter(6)], [other()]);
     assert!(found.best.is_none() && found.choices[1].losses[0].contains("contradict"), "{found:?}");
 
-    let of_a_later_term = GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
-    assert_eq!(last_kept(of_a_later_term, log(0, 20).with_snapshot(15).purged(15)), id(2, 9));
+    let of_a_later_term = || GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
+    assert_eq!(last_kept(of_a_later_term(), log(0, 20).with_snapshot(15).purged(15)), id(2, 9));
     let purged_an_earlier_term =
         GroupExamination { snapshot: Some(id(2, 15)), ..log(0, 20).purged(12).next_term(14) };
-    let of_a_later_term = GroupExamination { committed: Some(id(2, 8)), ..shorter(0).next_term(6) };
-    assert_eq!(last_kept(of_a_later_term, purged_an_earlier_term), id(2, 9));
+    assert_eq!(last_kept(of_a_later_term(), purged_an_earlier_term), id(2, 9));
     let replaced = log(0, 20).next_term(6).with_snapshot(15);
     assert_eq!(last_kept(shorter(8), replaced), id(1, 15), "its entries of term 2 were never committed");
 }
