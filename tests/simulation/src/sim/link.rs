@@ -156,6 +156,25 @@ impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>> Link<C> {
         let _ = answered.send(answer);
     }
 
+    /// Checks `answer` as soon as the node gives it, in a task of its own. The sender's task may be paused,
+    /// and the node's disk may have changed by the time it goes on.
+    fn checked(
+        &self,
+        asked: Message,
+        answer: BoxFuture<'static, Result<AppendReply<u64>, ServerError>>,
+    ) -> impl Future<Output = Result<AppendReply<u64>, ServerError>> + use<C> {
+        let (link, (answered, checked)) = (self.clone(), oneshot::channel());
+        start(self.network.observer(), async move {
+            let answer = answer.await;
+            if let Ok(answer) = &answer {
+                link.answers(asked, (*answer).into());
+            }
+            // The sender may have given up.
+            let _ = answered.send(answer);
+        });
+        checked.map(|answer| answer.expect("the task runs until it has the answer"))
+    }
+
     /// Checks the answer of a node: what it confirms must be durable.
     fn answers(&self, asked: Message, answer: Message) {
         self.network.observer().invariants(|invariants| match (asked, answer) {
@@ -355,11 +374,9 @@ async fn pump<C: RaftTypeConfig<NodeId = u64, Node = BasicNode>>(
         };
         let message = append_message(&request);
         network.delivered(from, to, message);
-        let answer = server.append_entries(request);
-        let link = link.clone();
+        let (answer, link) = (link.checked(message, server.append_entries(request)), link.clone());
         let carried = async move {
             let answer = answer.await.map_err(|error| link.refused(&error))?;
-            link.answers(message, answer.into());
             sleep(link.network.delay(to, from) / 2).await;
             if !link.network.passes(to, from) {
                 return Err(link.unreachable("the stream broke on the way back"));
