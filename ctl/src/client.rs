@@ -255,10 +255,12 @@ impl Client {
                 Verdict::Next { reason, maybe_done } => {
                     tracing::debug!(%target, %reason, "asking another node");
                     self.targets.failed(&target);
-                    // An earlier answer of a node says more than that the last attempt had too little time.
+                    // An earlier failure says more than that the last attempt had too little time, for its
+                    // connection or for its answer.
                     let cut_short = attempts > 1 && left < ATTEMPT_TIMEOUT && is_read;
+                    let timed_out = maybe_done || env.now() >= end;
                     let reason = match &refused {
-                        _ if maybe_done && cut_short && !answered => last,
+                        _ if timed_out && cut_short && !answered => last,
                         Some(earlier) if !answered => format!("{reason}; earlier, {earlier}"),
                         _ => reason,
                     };
@@ -402,6 +404,22 @@ mod tests {
         let client = Client::new(endpoints, Duration::from_secs(2));
         let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
         assert!(error.to_string().contains("node 2 is away"), "{error}");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_read_that_runs_out_of_time_while_it_connects_says_why_the_attempt_before_has_failed() {
+        let [down, full] = [(); 2].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+        let addresses = [&down, &full].map(|socket| {
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            socket.local_addr().unwrap()
+        });
+        // One connection fills the queue of this listener. Linux then ignores further ones.
+        let _full = (full.listen(0).unwrap(), tokio::net::TcpStream::connect(addresses[1]).await.unwrap());
+        let client =
+            Client::new(addresses.map(|address| address.to_string()).to_vec(), Duration::from_secs(1));
+        let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
+        assert!(error.to_string().contains("nobody listens"), "{error}");
     }
 
     #[tokio::test]
