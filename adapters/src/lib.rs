@@ -18,6 +18,7 @@
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
+//! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
 //! - [`memory`]: all adapters in memory, with faults that a test controls.
 //! - [`suite`]: the conformance suite that tests a log store.
@@ -31,6 +32,8 @@ pub mod memory;
 mod runtime;
 mod sessions;
 pub mod suite;
+#[doc(hidden)]
+pub mod system;
 #[cfg(feature = "fuzzing")]
 mod testing;
 mod traits;

@@ -77,6 +77,9 @@ impl Env {
     /// # Panics
     /// If it is called outside a tokio runtime.
     pub fn tokio() -> Self {
+        if let Some(program) = crate::system::simulated() {
+            return program.env();
+        }
         let tokio = Arc::new(Tokio { origin: tokio_now(), runtime: tokio::runtime::Handle::current() });
         Self { clock: tokio.clone(), spawner: tokio }
     }

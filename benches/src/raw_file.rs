@@ -38,7 +38,7 @@ impl RawFile {
             file.write_all(&[0; 1 << 20])?;
         }
         // The log store does this too, because small writes into large cached pages are slow.
-        openraft_log_store::system::forget_cached(&file, path)?;
+        openraft_log_store::system::forget_cached(&file.try_clone()?.into(), path)?;
         Ok(Self { file, last_block: Vec::new(), at: 0 })
     }
 

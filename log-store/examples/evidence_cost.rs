@@ -4,11 +4,12 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::fs::{self, File};
-use std::io::{self, Seek, SeekFrom, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use openraft_adapters::system::fs::File;
 use openraft_log_store::system::drop_cached;
 
 const BLOCK: u64 = 4096;
@@ -59,29 +60,24 @@ fn filled(path: &Path, bytes: u64) -> io::Result<File> {
     Ok(file)
 }
 
-fn write(mut file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-    file.seek(SeekFrom::Start(at))?;
-    file.write_all(bytes)
-}
-
 fn rounds_a_second(way: Way, bytes: u64, segment: &File, evidence: &[File; 2]) -> io::Result<u64> {
     let content = vec![7; (bytes + 2 * BLOCK) as usize];
     let (began, mut rounds, mut at) = (Instant::now(), 0, 0);
     while began.elapsed() < TURN {
         let (from, to) = (at / BLOCK * BLOCK, (at + bytes).next_multiple_of(BLOCK));
-        write(segment, &content[..(to - from) as usize], from)?;
+        segment.write_at(&content[..(to - from) as usize], from)?;
         segment.sync_data()?;
         at = if way == Way::OwnBlocks { to } else { at + bytes } % (SEGMENT / 2);
         let (file, other) = (&evidence[rounds % 2], &evidence[1 - rounds % 2]);
         match way {
             Way::Unnoticed | Way::OwnBlocks => {}
             Way::EvidenceAfter => {
-                write(file, &content[..BLOCK as usize], 0)?;
+                file.write_at(&content[..BLOCK as usize], 0)?;
                 file.sync_data()?;
             }
             Way::EvidenceBeside => {
                 other.sync_data()?;
-                write(file, &content[..BLOCK as usize], 0)?;
+                file.write_at(&content[..BLOCK as usize], 0)?;
                 drop_cached(file)?;
             }
         }

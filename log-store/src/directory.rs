@@ -1,15 +1,16 @@
 //! The log's files in a directory of the file system.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::TryLockError;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use openraft_adapters::system::fs::{self, File, LockKind, Open, sync_dir};
+
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
 use crate::system::{
-    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner,
-    private_file, read_at, room, sync_dir,
+    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner, room,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -28,18 +29,18 @@ pub(crate) struct Directory {
 impl Directory {
     /// Opens `dir`, which is created if it is missing.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
-        if !dir.exists() {
+        if !fs::exists(dir) {
             create_private_dir(dir).map_err(failed("creating", dir))?;
         }
         let path = dir.join(LOCK_FILE);
-        let lock = match private_file().open(&path) {
+        let lock = match File::private(&path, Open::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                private_file().create(true).truncate(false).open(&path).inspect(|_| inherit_owner(&path))
+                File::private(&path, Open::Any).inspect(|_| inherit_owner(&path))
             }
             opened => opened,
         };
         let lock = lock.map_err(failed("opening the lock of", dir))?;
-        check_lock(lock.try_lock(), dir)?;
+        check_lock(lock.try_lock(LockKind::Exclusive), dir)?;
         let copies_on_write = copies_on_write(&lock);
         Ok(Self { dir: dir.to_owned(), lock: Some(lock), is_read_only: false, copies_on_write })
     }
@@ -52,7 +53,7 @@ impl Directory {
             opened => Some(opened.map_err(failed("opening the lock of", dir))?),
         };
         if let Some(lock) = &lock {
-            check_lock(lock.try_lock_shared(), dir)?;
+            check_lock(lock.try_lock(LockKind::Shared), dir)?;
         }
         Ok(Self { dir: dir.to_owned(), lock, is_read_only: true, copies_on_write: false })
     }
@@ -83,8 +84,7 @@ impl Disk for Directory {
             sync_dir(&self.dir)?;
         }
         let mut ids = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
-            let path = entry?.path();
+        for path in fs::list(&self.dir)? {
             if path.extension().is_some_and(|extension| extension == EXTENSION) {
                 ids.extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()));
             }
@@ -96,14 +96,14 @@ impl Disk for Directory {
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let file = private_file().write(!self.is_read_only).open(&path)?;
+        let file = File::private(&path, if self.is_read_only { Open::Read } else { Open::Existing })?;
         if self.is_read_only { drop_cached(&file) } else { forget_cached(&file, &path) }?;
-        Ok(Arc::new(OpenFile { id, len: file.metadata()?.len(), file }))
+        Ok(Arc::new(OpenFile { id, len: file.len()?, file }))
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let mut file = private_file().create_new(true).open(&path)?;
+        let mut file = File::private(&path, Open::New)?;
         inherit_owner(&path);
         let filled = fill(&mut file, bytes).and_then(|()| sync_dir(&self.dir));
         if let Err(error) = filled {
@@ -115,7 +115,7 @@ impl Disk for Directory {
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
-        fs::remove_file(self.path(id))
+        fs::remove_file(&self.path(id))
     }
 
     fn room_to_overwrite(&self) -> Option<u64> {
@@ -159,7 +159,7 @@ impl SegmentFile for OpenFile {
     }
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        read_at(&self.file, bytes, at)
+        self.file.read_at(bytes, at)
     }
 
     fn stop_reading_ahead(&self) {
@@ -167,18 +167,8 @@ impl SegmentFile for OpenFile {
         let _ = cache_single_pages(&self.file);
     }
 
-    #[cfg(unix)]
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        std::os::unix::fs::FileExt::write_all_at(&self.file, bytes, at)
-    }
-
-    #[cfg(windows)]
-    fn write(&self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let written = std::os::windows::fs::FileExt::seek_write(&self.file, bytes, at)?;
-            (bytes, at) = (&bytes[written..], at + written as u64);
-        }
-        Ok(())
+        self.file.write_at(bytes, at)
     }
 
     fn begin_sync(&self) {

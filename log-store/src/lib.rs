@@ -7,7 +7,7 @@
 //!
 //! From the files up:
 //!
-//! - `system`: calls of the operating system.
+//! - `system`: what a store needs of the operating system beyond plain files: owners, caches and errors.
 //! - `disk`, `directory`: files as a trait, and the real ones.
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
@@ -24,10 +24,6 @@
 //! - `entries`, `log`: reading entries, and the log of one group.
 //! - `store`: [`LogStore`], which opens a directory.
 //! - `testing`: with the feature `fuzzing`, the decoders for tests with hostile input.
-
-// Simulations use another store, so this crate may do real I/O: it has its own threads and reads on tokio's
-// blocking ones.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod damaged;
 mod directory;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use openraft_adapters::system::thread::Condvar;
 use openraft_adapters::{IoFlushed, RaftTypeConfig, StorageError};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::group::{Group, Work};
@@ -49,7 +50,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             failed: None,
             closed: false,
         };
-        Self { state: Mutex::new(state), work: Condvar::new() }
+        Self { state: Mutex::new(state), work: Condvar::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState<C>> {
@@ -82,7 +83,7 @@ impl<C: RaftTypeConfig> Queue<C> {
         state.items.push(submission);
         if std::mem::take(&mut state.sleeps) {
             drop(state);
-            self.work.notify_one();
+            self.work.notify_all();
         }
     }
 
@@ -173,6 +174,6 @@ impl<C: RaftTypeConfig> Queue<C> {
 
     pub(crate) fn close(&self) {
         self.lock().closed = true;
-        self.work.notify_one();
+        self.work.notify_all();
     }
 }

@@ -3,9 +3,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use openraft_adapters::system::thread::{Condvar, Thread};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, SegmentFile};
 use crate::system::is_full;
@@ -39,7 +39,7 @@ impl SparesState {
 pub(crate) struct Spares {
     disk: Arc<dyn Disk>,
     state: Arc<(Mutex<SparesState>, Condvar)>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
 }
 
 impl Spares {
@@ -53,14 +53,14 @@ impl Spares {
             making: false,
             closed: false,
         };
-        Self { disk, state: Arc::new((Mutex::new(state), Condvar::new())), thread: None }
+        Self { disk, state: Arc::new((Mutex::new(state), Condvar::default())), thread: None }
     }
 
     /// Starts the thread. Without it, files are made when they are taken.
     pub(crate) fn start(&mut self) -> io::Result<()> {
         let (disk, state) = (self.disk.clone(), self.state.clone());
         let run = move || make_files(&*disk, &state);
-        self.thread = Some(std::thread::Builder::new().name("log-spares".to_owned()).spawn(run)?);
+        self.thread = Some(Thread::start("log-spares", Box::new(run))?);
         Ok(())
     }
 
@@ -172,7 +172,7 @@ impl Drop for Spares {
         self.state.1.notify_all();
         if let Some(thread) = self.thread.take() {
             // It does not panic; if it did, there would be nothing to do about it here.
-            let _ = thread.join();
+            thread.join();
         }
     }
 }

@@ -5,9 +5,11 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
+use openraft_adapters::system::fs::{self, sync_dir};
+use openraft_adapters::system::thread::Thread;
+use openraft_adapters::system::{random, scaled};
 use openraft_adapters::{RaftTypeConfig, StorageError, flushed};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -20,7 +22,6 @@ use crate::log::GroupLog;
 use crate::mark::Mark;
 use crate::queue::Queue;
 use crate::recovery::{self, Groups, Opened, Tags};
-use crate::system::sync_dir;
 use crate::writer::Writer;
 use crate::{evidence, turnover};
 
@@ -110,7 +111,7 @@ pub(crate) struct ReadOnly {
 /// Keeps the store open. When the last one is dropped, the writer carries out what waits, and ends.
 pub(crate) struct OpenStore<C: RaftTypeConfig> {
     pub(crate) shared: Arc<SharedLogs<C>>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
     pub(crate) read_only: Option<ReadOnly>,
     has_evidence: bool,
 }
@@ -118,11 +119,10 @@ pub(crate) struct OpenStore<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Drop for OpenStore<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
-        let thread = self.thread.take();
         // A completion, which runs on the writer's thread, may drop the last handle.
-        if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
+        if let Some(thread) = self.thread.take() {
             // If the writer has panicked, it has reported that to its callers.
-            let _ = thread.join();
+            thread.join();
         }
     }
 }
@@ -145,7 +145,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// # Errors
     /// If the directory is in use, cannot be read, or does not hold what was written to it.
     pub fn open(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
-        if !options.create_if_missing && !dir.exists() {
+        if !options.create_if_missing && !fs::exists(dir) {
             return Err(OpenError::Missing { dir: dir.to_owned() });
         }
         let mut writer = prepare(Arc::new(Directory::open(dir)?), &options, random_tags())?;
@@ -198,9 +198,9 @@ impl<C: RaftTypeConfig> LogStore<C> {
     pub(crate) fn start(mut writer: Writer<C>) -> Result<Self, OpenError> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
-        writer.journal.prepare_spare(turnover::SEGMENT_BYTES_MIN);
+        writer.journal.prepare_spare(*writer.sizes.start());
         let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
-        let thread = std::thread::Builder::new().name("log-writer".to_owned()).spawn(move || writer.run());
+        let thread = Thread::start("log-writer", Box::new(move || writer.run()));
         let thread = Some(thread.map_err(starting)?);
         Ok(Self { handle: Arc::new(OpenStore { shared, thread, read_only: None, has_evidence }) })
     }
@@ -289,7 +289,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
                 let segment = part.segment.seed.number;
                 (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
             }
-            if bytes >= OLD_LOG_BYTES_MIN {
+            if bytes >= scaled(OLD_LOG_BYTES_MIN) {
                 logs.push((group.id, oldest, bytes));
             }
         }
@@ -323,7 +323,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
 }
 
 fn random_tags() -> Tags {
-    Box::new(|| getrandom::u32().map_err(std::io::Error::other))
+    Box::new(|| random().map(u32::from_le_bytes))
 }
 
 /// Reads the log in `dir`, which must have one.
@@ -333,7 +333,7 @@ fn look<C: RaftTypeConfig>(
     options: &LogOptions,
 ) -> Result<Writer<C>, OpenError> {
     let missing = || OpenError::Missing { dir: dir.to_owned() };
-    if !dir.exists() {
+    if !fs::exists(dir) {
         return Err(missing());
     }
     let writer = prepare(Arc::new(open(dir)?), options, random_tags())?;
@@ -355,6 +355,7 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
         mark: AtomicU8::new(journal.mark as u8),
         damage,
     });
-    let sizes = turnover::SEGMENT_BYTES_MIN..=options.segment_bytes.max(turnover::SEGMENT_BYTES_MIN);
+    let least = turnover::SEGMENT_BYTES_MIN;
+    let sizes = scaled(least)..=scaled(options.segment_bytes.max(least));
     Ok(Writer { shared, journal, sizes, moved: Vec::new(), waits: false })
 }

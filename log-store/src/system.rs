@@ -1,25 +1,17 @@
 //! What a store on disk needs of the operating system. `openraft-storage-sled` uses it too. Not a public
 //! interface.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use openraft_adapters::StorageError;
-use parking_lot::Mutex;
+use openraft_adapters::system::fs::{self, File, sync_dir};
+use openraft_adapters::system::{is_simulated, thread};
 #[cfg(unix)]
 use rustix::io::Errno;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
-/// Runs `work` on tokio's blocking threads. It takes a box, because tokio's code would otherwise be compiled
-/// again for every kind of work.
-fn spawn(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
-    runtime.spawn_blocking(work)
-}
-
-/// Runs a read of a disk, which may block, on tokio's blocking threads. Without a tokio runtime, runs it on
+/// Runs a read of a disk, which may block, on a thread for such work. Without a tokio runtime, runs it on
 /// this thread.
 ///
 /// # Errors
@@ -27,50 +19,11 @@ fn spawn(runtime: &Handle, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
 pub async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StorageError> {
-    let Ok(runtime) = Handle::try_current() else { return Ok(read()) };
-    let result = Arc::new(Mutex::new(None));
-    let slot = result.clone();
-    let work = Box::new(move || *slot.lock() = Some(read()));
-    spawn(&runtime, work).await.map_err(|e| {
-        StorageError::message("a read of the store", format!("the reading thread ended: {e}"))
-    })?;
-    let read = result.lock().take();
-    Ok(read.expect("a thread that did not panic has left its result"))
-}
-
-/// Options for reading and writing a file that holds the data of every client. If it is created, only its
-/// owner may open it from the first moment on. On systems other than Unix, the rules of the directory apply.
-#[must_use]
-pub fn private_file() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options
-}
-
-/// Fills `bytes` with what `file` holds from position `at` on.
-///
-/// # Errors
-/// If the system cannot read it, or the file ends before.
-#[cfg(unix)]
-pub fn read_at(file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
-    std::os::unix::fs::FileExt::read_exact_at(file, bytes, at)
-}
-
-/// Fills `bytes` with what `file` holds from position `at` on.
-///
-/// # Errors
-/// If the system cannot read it, or the file ends before.
-#[cfg(windows)]
-pub fn read_at(file: &File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()> {
-    while !bytes.is_empty() {
-        match std::os::windows::fs::FileExt::seek_read(file, bytes, at)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            read => (bytes, at) = (&mut bytes[read..], at + read as u64),
-        }
+    if Handle::try_current().is_err() {
+        return Ok(read());
     }
-    Ok(())
+    let ended = |e| StorageError::message("a read of the store", format!("the reading thread ended: {e}"));
+    thread::spawn_blocking(read).await.map_err(ended)
 }
 
 /// Creates `dir`, which only its owner may enter, and makes its name durable. Missing parents get the usual
@@ -79,16 +32,12 @@ pub fn read_at(file: &File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()>
 /// # Errors
 /// If the system cannot create or sync it.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !fs::exists(path);
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     if let Some(parent) = dir.parent() {
-        fs::create_dir_all(parent)?;
+        fs::create_dir_all(parent, 0o777)?;
     }
-    let mut builder = DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(dir)?;
+    fs::create_dir_all(dir, 0o700)?;
     missing.iter().rev().for_each(|created| inherit_owner(created));
     // An earlier call may have been interrupted before the sync, so the name of `dir` is synced in any case.
     sync_name(dir)?;
@@ -97,13 +46,13 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 
 /// Makes the name of the directory `dir` durable.
 fn sync_name(dir: &Path) -> io::Result<()> {
-    let dir = dir.canonicalize()?;
+    let dir = fs::canonicalize(dir)?;
     let Some(parent) = dir.parent() else { return Ok(()) };
     match sync_dir(parent) {
         // A user may be allowed to create a directory, and not to list its parent.
         #[cfg(target_os = "linux")]
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Ok(rustix::fs::syncfs(File::open(&dir)?)?)
+            Ok(rustix::fs::syncfs(std::fs::File::open(&dir)?)?)
         }
         Err(error) => Err(io::Error::new(error.kind(), format!("syncing {}: {error}", parent.display()))),
         Ok(()) => Ok(()),
@@ -115,10 +64,11 @@ fn sync_name(dir: &Path) -> io::Result<()> {
 #[cfg_attr(not(unix), allow(unused_variables))]
 pub fn inherit_owner(path: &Path) {
     #[cfg(unix)]
-    {
+    if !is_simulated() {
+        use std::fs::{metadata, symlink_metadata};
         use std::os::unix::fs::{MetadataExt, lchown};
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let (Ok(created), Ok(dir)) = (fs::symlink_metadata(path), fs::metadata(dir)) else { return };
+        let (Ok(created), Ok(dir)) = (symlink_metadata(path), metadata(dir)) else { return };
         if created.uid() == 0
             && dir.uid() != 0
             && let Err(error) = lchown(path, Some(dir.uid()), Some(dir.gid()))
@@ -169,7 +119,8 @@ pub(crate) fn copies_on_write(file: &File) -> bool {
         const BTRFS: u32 = 0x9123_683E;
         const ZFS: u32 = 0x2FC1_2FC1;
         const BCACHEFS: u32 = 0xCA45_1A4E;
-        rustix::fs::fstatfs(file).is_ok_and(|found| matches!(found.f_type as u32, BTRFS | ZFS | BCACHEFS))
+        let found = file.real().and_then(|file| rustix::fs::fstatfs(file).ok());
+        found.is_some_and(|found| matches!(found.f_type as u32, BTRFS | ZFS | BCACHEFS))
     }
     #[cfg(not(target_os = "linux"))]
     false
@@ -179,27 +130,11 @@ pub(crate) fn copies_on_write(file: &File) -> bool {
 #[cfg_attr(not(unix), allow(unused_variables))]
 pub(crate) fn room(file: &File) -> Option<u64> {
     #[cfg(unix)]
-    return rustix::fs::fstatvfs(file).ok().map(|found| found.f_bavail.saturating_mul(found.f_frsize));
+    return rustix::fs::fstatvfs(file.real()?)
+        .ok()
+        .map(|found| found.f_bavail.saturating_mul(found.f_frsize));
     #[cfg(not(unix))]
     return None;
-}
-
-/// Does `work`, which may block, without waiting for it: on tokio's blocking threads, or on this thread if
-/// there is no tokio runtime. When the runtime is shut down, `work` may be dropped.
-pub fn in_background(work: impl FnOnce() + Send + 'static) {
-    match Handle::try_current() {
-        Ok(runtime) => drop(spawn(&runtime, Box::new(work))),
-        Err(_) => work(),
-    }
-}
-
-/// Makes creations, renames and removals in `dir` durable.
-///
-/// # Errors
-/// If the disk fails.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    // Only Unix can open a directory to sync it.
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
 /// Makes the next reads of `file` ask the device, and not the system's page cache.
@@ -227,10 +162,14 @@ pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file is a pipe, or the like.
-#[allow(unused_variables)]
 pub fn drop_cached(file: &File) -> io::Result<()> {
+    if let Some(file) = file.simulated() {
+        file.drop_cached();
+    }
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
-    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+    if let Some(file) = file.real() {
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+    }
     Ok(())
 }
 
@@ -238,6 +177,8 @@ pub fn drop_cached(file: &File) -> io::Result<()> {
 /// block makes its whole unit unreadable for as long as this is cached.
 pub(crate) fn cache_single_pages(file: &File) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
-    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random)?;
+    if let Some(file) = file.real() {
+        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random)?;
+    }
     drop_cached(file)
 }

@@ -63,8 +63,8 @@
 //! Without [`Tls`], nothing is encrypted. Without it and without a token that is demanded, the handshake
 //! protects against mistakes, not against an attacker who can reach the port.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-// Sockets are not simulated: this crate runs on tokio's clock and tasks directly, and simulations use another
-// network.
+// The time limits of connections count on tokio's clock, which a simulation pauses: no promise of a node
+// depends on them. Tasks start in `task`, and connections come from `socket`.
 
 mod body;
 mod client;
@@ -72,6 +72,7 @@ mod options;
 mod role;
 mod server;
 mod small_file;
+mod socket;
 mod task;
 #[cfg(any(test, feature = "fuzzing"))]
 mod testing;
@@ -87,6 +88,8 @@ pub use role::Role;
 pub use server::{Listeners, RaftSlot, ServerParts, Visitor, serve, serve_on, serve_with_tls};
 #[doc(hidden)]
 pub use small_file::read_small_file;
+#[doc(hidden)]
+pub use socket::Listener;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use testing::fuzzing;

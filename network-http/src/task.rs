@@ -1,11 +1,17 @@
 //! Starts tasks in a box. Tokio's code is then compiled once, and not for every kind of task.
 
 use futures::FutureExt;
-use tokio::task::JoinHandle;
+use openraft_adapters::system::adopt;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    tokio::spawn(task.boxed())
+    tokio::spawn(adopt(task.boxed()))
+}
+
+/// Starts a task that is aborted with `set`.
+pub(crate) fn spawn_in(set: &mut JoinSet<()>, task: impl Future<Output = ()> + Send + 'static) {
+    set.spawn(adopt(task.boxed()));
 }
 
 /// Starts a task that is aborted when its handle is dropped.

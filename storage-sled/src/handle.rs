@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
+use openraft_adapters::system::thread::Thread;
 use openraft_adapters::{RaftTypeConfig, StorageError};
 use openraft_log_store::LogStore;
 use openraft_log_store::system::blocking;
@@ -16,7 +16,7 @@ pub(crate) struct Handle<C: RaftTypeConfig> {
     /// Closed before `shared`, which unlocks the directory.
     pub(crate) logs: Arc<LogStore<C>>,
     pub(crate) shared: Arc<SharedStore>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<Thread>>,
     /// Whether the opening has found a loss. The logs do not know of it if the store is frozen, or still
     /// waits for room.
     has_loss: AtomicBool,
@@ -26,11 +26,8 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
     fn drop(&mut self) {
         self.shared.queue.close();
         let thread = self.thread.lock().take();
-        // If a completion has dropped the last handle, this runs on the writer's thread, which cannot join
-        // itself.
-        if let Some(thread) = thread.filter(|t| t.thread().id() != std::thread::current().id())
-            && thread.join().is_err()
-        {
+        // If a completion has dropped the last handle, this runs on the writer's thread.
+        if thread.is_some_and(|thread| !thread.join()) {
             tracing::error!(dir = %self.shared.dir.display(), "the writer of the store panicked");
         }
     }
@@ -40,7 +37,7 @@ impl<C: RaftTypeConfig> Handle<C> {
     pub(crate) fn new(
         logs: Arc<LogStore<C>>,
         shared: Arc<SharedStore>,
-        thread: JoinHandle<()>,
+        thread: Thread,
         has_loss: bool,
     ) -> Self {
         Self { logs, shared, thread: Mutex::new(Some(thread)), has_loss: has_loss.into() }

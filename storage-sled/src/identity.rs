@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::db::format;
 use crate::db::shared::SharedStore;
+use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{Marker, Stage};
 
@@ -31,7 +32,7 @@ pub(crate) struct IdentityState<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> IdentityState<C> {
     /// Writes the identity of a directory that is being created.
-    pub(crate) fn create(dir: &Path, db: &sled::Db, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
+    pub(crate) fn create(dir: &Path, db: &Tree, new: Identity<C::NodeId>) -> Result<Self, OpenError> {
         let value = format::seal_value(format::IDENTITY, &new);
         db.insert(format::IDENTITY, value).map_err(|e| damaged(dir, &e))?;
         Ok(Self::unrecorded(new))
@@ -47,7 +48,7 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     }
 
     /// Reads the identity and compares it with the marker.
-    pub(crate) fn load(dir: &Path, db: &sled::Db, marker: &Marker) -> Result<Self, OpenError> {
+    pub(crate) fn load(dir: &Path, db: &Tree, marker: &Marker) -> Result<Self, OpenError> {
         let damaged = |cause: &dyn Display| damaged(dir, cause);
         let value = db.get(format::IDENTITY).map_err(|e| damaged(&e))?;
         let value = value.ok_or_else(|| damaged(&"it is missing from the database"))?;

@@ -23,10 +23,6 @@
 //!
 //! `docs/internals/storage-sled.md` describes sled's system calls, and explains the sizes.
 
-// Simulations use another store, so this crate may do real I/O: it has its own thread, uses the system's
-// random numbers, and reads on tokio's blocking threads.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-
 mod db;
 mod directory;
 mod groups;

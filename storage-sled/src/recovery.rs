@@ -239,11 +239,11 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
     async fn replace_identity(&self, identity: &Identity<C::NodeId>) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
-        let peers = shared.db().scan_prefix(format::peer_prefix()).keys();
+        let peers = shared.db().scan_prefix(format::peer_prefix());
         let peers =
             peers.collect::<Result<Vec<_>, _>>().map_err(|e| shared.read_failed("the recorded peers", e))?;
         // Remove the recorded stores of the old cluster's nodes.
-        let mut writes: Vec<_> = peers.into_iter().map(|key| (key.to_vec(), None)).collect();
+        let mut writes: Vec<_> = peers.into_iter().map(|(key, _)| (key.to_vec(), None)).collect();
         writes.push((format::IDENTITY.to_vec(), Some(format::seal_value(format::IDENTITY, identity))));
         shared.queue.write(writes).await
     }

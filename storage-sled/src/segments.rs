@@ -1,15 +1,11 @@
 //! The segments that hold the logs, in a directory beside sled's files.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 
+use openraft_adapters::system::fs::{self, sync_dir};
+use openraft_adapters::system::thread;
 use openraft_adapters::{RaftTypeConfig, StorageError};
-use openraft_log_store::system::sync_dir;
 use openraft_log_store::{LogOptions, LogStore, OpenError as LogError};
 
 use crate::directory::error::OpenError;
@@ -24,7 +20,7 @@ pub(crate) fn dir(store: &Path) -> PathBuf {
 
 /// Removes the segments, if there are any.
 pub(crate) fn remove(store: &Path) -> Result<(), OpenError> {
-    let removed = match fs::remove_dir_all(dir(store)) {
+    let removed = match fs::remove_dir_all(&dir(store)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         removed => removed.and_then(|()| sync_dir(store)),
     };
@@ -91,28 +87,10 @@ pub(crate) trait LogMarks: Send + Sync {
 
 impl<C: RaftTypeConfig> LogMarks for LogStore<C> {
     fn mark_set_back(&self) -> Result<(), StorageError> {
-        block_on(pin!(LogStore::mark_set_back(self)))
+        thread::block_on(LogStore::mark_set_back(self))
     }
 
     fn has_evidence(&self) -> bool {
         LogStore::has_evidence(self)
-    }
-}
-
-fn block_on(write: Pin<&mut dyn Future<Output = Result<(), StorageError>>>) -> Result<(), StorageError> {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    // The caller may be a task of tokio, whose budget would never be renewed here.
-    let mut write = pin!(tokio::task::coop::unconstrained(write));
-    loop {
-        match write.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(result) => return result,
-            Poll::Pending => thread::park(),
-        }
     }
 }

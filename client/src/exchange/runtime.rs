@@ -15,6 +15,9 @@ use parking_lot::Mutex;
 /// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may
 /// be created outside a runtime, and used in several.
 pub fn env_of_caller() -> Env {
+    if let Some(program) = openraft_adapters::system::simulated() {
+        return program.env();
+    }
     let tokio = Arc::new(CallersRuntime { origin: tokio::time::Instant::now() });
     Env { clock: tokio.clone(), spawner: tokio }
 }

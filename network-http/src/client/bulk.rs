@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use socket2::Socket;
 
+use crate::socket;
 use crate::tls::Connection;
 
 /// The size of the kernel's send buffer at first. Linux uses twice this value.
@@ -52,7 +53,14 @@ pub(super) fn prepare(
     silence: Duration,
     round_trip: Option<Duration>,
 ) -> io::Result<Option<SmallBuffer>> {
-    let stream = connection.tcp();
+    let stream = match connection.socket() {
+        socket::Socket::Tcp(stream) => stream,
+        socket::Socket::Simulated(socket) => {
+            socket.reset_on_close();
+            socket.break_after(silence);
+            return Ok(None);
+        }
+    };
     stream.set_zero_linger()?;
     let socket = socket2::SockRef::from(stream);
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(silence))?;

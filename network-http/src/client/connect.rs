@@ -19,6 +19,7 @@ use super::bulk;
 use super::target::Target;
 use crate::body::{FrameBody, FrameReader};
 use crate::options::{HTTP2_FRAME_BYTES, HttpOptions, MAX_SMALL_FRAME_BYTES};
+use crate::task;
 use crate::tls::Connection;
 use crate::traffic::Counters;
 use crate::wire::handshake::Refusal;
@@ -106,7 +107,7 @@ where
         let mut tasks = self.0.lock();
         // Each request starts a task, and the set keeps the memory of a finished one until it is taken out.
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(async {
+        task::spawn_in(&mut tasks, async {
             task.await;
         });
     }

@@ -12,12 +12,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use openraft_adapters::system::{Simulated, simulated};
 use openraft_engine::HumanTime;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tower_service::Service;
 
 use super::resolver::{Dns, Lookups, Resolver};
+use crate::socket::Socket;
 use crate::tls::{Connection, DialError, Tls};
 
 /// How long [`Dialer::look_up`] waits. The system asks its second name server after five seconds.
@@ -41,6 +42,8 @@ pub struct Dialer {
     handshake_within: Duration,
     /// Whether the connections will speak HTTP/2.
     http2: bool,
+    /// The program that has made this value, if it is simulated. Its client may be used outside of it.
+    program: Option<Arc<dyn Simulated>>,
 }
 
 impl fmt::Debug for Dialer {
@@ -60,6 +63,7 @@ impl Dialer {
             within,
             handshake_within: within,
             http2: false,
+            program: simulated(),
         }
     }
 
@@ -102,7 +106,9 @@ impl Dialer {
         let connection = self.dial(address).await.map_err(NoConnection)?;
         // If this fails, the connection still works.
         #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(connection.tcp()).set_tcp_notsent_lowat(UNSENT_BYTES);
+        if let Socket::Tcp(stream) = connection.socket() {
+            let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES);
+        }
         Ok(connection)
     }
 
@@ -115,7 +121,7 @@ impl Dialer {
     async fn resolve_and_connect(&self, address: &str) -> Result<Connection, String> {
         let addresses = self.lookups.resolve(address, self.within).await?;
         let connected = Tls::dial(self.tls.as_ref(), address, self.handshake_within, self.http2, || {
-            tcp(&addresses, self.within)
+            tcp(self.program.as_deref(), &addresses, self.within)
         })
         .await;
         connected.map_err(|error| {
@@ -129,12 +135,16 @@ impl Dialer {
 
 /// Connects to the first of `addresses` that accepts a connection, and says how long that took. Each attempt
 /// may take as long as `within`.
-async fn tcp(addresses: &[SocketAddr], within: Duration) -> Result<(TcpStream, Duration), String> {
+async fn tcp(
+    program: Option<&dyn Simulated>,
+    addresses: &[SocketAddr],
+    within: Duration,
+) -> Result<(Socket, Duration), String> {
     let mut last = String::new();
     for address in addresses {
         let begun = Instant::now();
-        last = match timeout(within, TcpStream::connect(address)).await {
-            Ok(connected) => match connected.and_then(prepare) {
+        last = match timeout(within, Socket::connect(program, *address)).await {
+            Ok(connected) => match connected {
                 Ok(stream) => return Ok((stream, begun.elapsed())),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     format!("nobody listens at {address} (connection refused)")
@@ -145,15 +155,6 @@ async fn tcp(addresses: &[SocketAddr], within: Duration) -> Result<(TcpStream, D
         };
     }
     Err(last)
-}
-
-fn prepare(stream: TcpStream) -> io::Result<TcpStream> {
-    // If no program listens on a local port, the kernel may connect a socket to itself.
-    if stream.local_addr()? == stream.peer_addr()? {
-        return Err(io::ErrorKind::ConnectionRefused.into());
-    }
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 impl Service<Uri> for Dialer {

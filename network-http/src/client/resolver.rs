@@ -41,6 +41,9 @@ impl Resolver for Dns {
         if let Ok(numbers) = address.parse() {
             return Ok(vec![numbers]);
         }
+        if openraft_adapters::system::is_simulated() {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "a simulation has no name service"));
+        }
         let address = address.to_owned();
         detached(move || Ok(address.to_socket_addrs()?.collect())).await
     }

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, Shared as SharedFuture};
 use openraft_adapters::NetworkError;
 use openraft_engine::{ClusterVersion, StoreId};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::append_connection::AppendConnection;
@@ -21,6 +22,7 @@ use super::plain::PlainRequest;
 use super::shared::{SharedClient, describe};
 use super::target::Target;
 use crate::body::FrameBody;
+use crate::task;
 use crate::traffic::Counters;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::{self, REPAIR_PATH, StreamKind};
@@ -227,13 +229,15 @@ impl Route {
 
     fn start_control(self: &Arc<Self>) -> Opening {
         let peer = self.clone();
-        let attempt = tokio::spawn(async move {
+        let (report, attempt) = oneshot::channel();
+        task::spawn(async move {
             let result = peer.open_control().await;
             *peer.control.lock() = match &result {
                 Ok(control) => ControlSlot::Open(control.clone()),
                 Err(_) => ControlSlot::None,
             };
-            result
+            // Every caller may have given up.
+            let _ = report.send(result);
         });
         let name = self.name.clone();
         async move {

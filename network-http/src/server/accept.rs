@@ -79,7 +79,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         if let Some(connection) =
             places.occupy(serves, move |place| connection::run(stream, serves, server, app, busy, place))
         {
-            connections.spawn(connection.boxed());
+            task::spawn_in(&mut connections, connection);
         }
     }
     drop(listeners);

@@ -12,9 +12,9 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use openraft_adapters::system::is_simulated;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::answer::Answered;
@@ -26,6 +26,7 @@ use super::shared::{Phase, SharedServer, reached};
 use super::visitor::Visitor;
 use crate::options::{HTTP2_FRAME_BYTES, ServerLimits};
 use crate::role::Role;
+use crate::socket::Socket;
 use crate::task;
 use crate::tls::{Connection, Tls, TlsMode};
 
@@ -46,7 +47,7 @@ type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Answered> + S
 
 /// Serves one connection until it ends, makes no request for too long, or the server stops.
 pub(super) async fn run(
-    stream: TcpStream,
+    stream: Socket,
     address_serves: Role,
     server: Arc<SharedServer>,
     app: Box<dyn Application>,
@@ -81,11 +82,19 @@ pub(super) async fn run(
 }
 
 /// Without probes, TCP never notices that the machine at the other end has gone.
-fn prepare(stream: &TcpStream) -> std::io::Result<()> {
+fn prepare(socket: &Socket) -> std::io::Result<()> {
+    let silence = PROBE_AFTER + PROBES * PROBE_EVERY;
+    let stream = match socket {
+        Socket::Tcp(stream) => stream,
+        Socket::Simulated(socket) => {
+            socket.break_after(silence);
+            return Ok(());
+        }
+    };
     stream.set_nodelay(true)?;
     // The kernel sends no such probes while an answer waits for a client that reads nothing.
     #[cfg(target_os = "linux")]
-    SockRef::from(stream).set_tcp_user_timeout(Some(PROBE_AFTER + PROBES * PROBE_EVERY))?;
+    SockRef::from(stream).set_tcp_user_timeout(Some(silence))?;
     let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES);
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
@@ -145,7 +154,7 @@ async fn serve(
 /// Does the handshake of TLS, if the client begins one. Returns `None` if the connection must close.
 async fn accept(
     tls: &Tls,
-    stream: TcpStream,
+    stream: Socket,
     remote: SocketAddr,
     server: &SharedServer,
     place: &ConnectionPlace,
@@ -186,10 +195,17 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestTasks {
 
 fn builder(limits: &ServerLimits) -> auto::Builder<RequestTasks> {
     let mut builder = auto::Builder::new(RequestTasks);
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.header_timeout);
+    // The date is that of the real machine, and would make two runs of a simulation differ.
+    let with_date = !is_simulated();
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.header_timeout)
+        .auto_date_header(with_date);
     builder
         .http2()
         .timer(TokioTimer::new())
+        .auto_date_header(with_date)
         .keep_alive_interval(limits.keep_alive_interval)
         .keep_alive_timeout(limits.keep_alive_timeout)
         .initial_stream_window_size(limits.stream_window)
@@ -207,8 +223,9 @@ mod tests {
     #[tokio::test]
     async fn the_kernel_is_told_to_cut_off_a_client_that_reads_nothing() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        prepare(&stream).unwrap();
+        let socket = Socket::connect(None, listener.local_addr().unwrap()).await.unwrap();
+        prepare(&socket).unwrap();
+        let Socket::Tcp(stream) = socket else { panic!("nothing is simulated") };
         assert_eq!(SockRef::from(&stream).tcp_user_timeout().unwrap(), Some(Duration::from_secs(25)));
     }
 }

@@ -4,25 +4,32 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use crate::role::Role;
+use crate::socket::{Listener, Socket};
 
 /// Where a server listens: at the address that its peers know, and perhaps at others, which serve less.
 #[derive(Debug)]
-pub struct Listeners(Vec<(TcpListener, Role)>);
+pub struct Listeners(Vec<(Listener, Role)>);
 
 impl Listeners {
     /// The address for peers. It serves every role.
     pub fn new(for_peers: TcpListener) -> Self {
-        Self(vec![(for_peers, Role::Node)])
+        Self::of(vec![(for_peers.into(), Role::Node)])
+    }
+
+    /// Addresses with the highest role that each serves. The one for peers comes first.
+    #[doc(hidden)]
+    pub fn of(listeners: Vec<(Listener, Role)>) -> Self {
+        Self(listeners)
     }
 
     /// Adds an address that serves no role above `highest`. The server refuses peers there, unless that is
     /// [`Role::Node`]; the application finds the limit in [`Visitor::role`](crate::Visitor::role).
     #[must_use]
     pub fn and(mut self, listener: TcpListener, highest: Role) -> Self {
-        self.0.push((listener, highest));
+        self.0.push((listener.into(), highest));
         self
     }
 
@@ -34,21 +41,21 @@ impl Listeners {
     pub fn twice(self) -> io::Result<(Self, Self)> {
         let (mut first, mut second) = (Vec::new(), Vec::new());
         for (listener, highest) in self.0 {
-            let listener = listener.into_std()?;
-            first.push((TcpListener::from_std(listener.try_clone()?)?, highest));
-            second.push((TcpListener::from_std(listener)?, highest));
+            let (one, other) = listener.twice()?;
+            first.push((one, highest));
+            second.push((other, highest));
         }
         Ok((Self(first), Self(second)))
     }
 
     /// The next connection, and the highest role that its address serves. Those at the address for peers come
     /// first.
-    pub(super) async fn accept(&self) -> io::Result<(TcpStream, Role)> {
+    pub(super) async fn accept(&self) -> io::Result<(Socket, Role)> {
         poll_fn(|cx| {
             let mut polled = self
                 .0
                 .iter()
-                .map(|(listener, highest)| listener.poll_accept(cx).map_ok(|(stream, _)| (stream, *highest)));
+                .map(|(listener, highest)| listener.poll_accept(cx).map_ok(|stream| (stream, *highest)));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         })
         .await

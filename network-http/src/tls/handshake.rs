@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use openraft_engine::HumanTime;
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -19,6 +18,7 @@ use super::names::Shown;
 use super::stream::Connection;
 use super::trust::Accepted;
 use super::{Tls, TlsMode, explain};
+use crate::socket::Socket;
 
 /// The first byte of a connection with TLS. No method of HTTP begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -30,7 +30,7 @@ const LINGER: (Duration, u64) = (Duration::from_secs(1), 64 * 1024);
 #[derive(Debug)]
 pub(crate) struct Rejected {
     pub(crate) reason: String,
-    stream: TcpStream,
+    stream: Socket,
 }
 
 impl Rejected {
@@ -62,11 +62,10 @@ impl Tls {
     ///
     /// # Errors
     /// The refused client; `None` if it has only gone away.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> Result<Connection, Option<Rejected>> {
-        let mut first = [0];
-        match stream.peek(&mut first).await {
-            Ok(1..) if first[0] == HANDSHAKE => {}
-            Ok(1..) => return Ok(Connection::plain(stream)),
+    pub(crate) async fn accept(&self, stream: Socket) -> Result<Connection, Option<Rejected>> {
+        match stream.peek().await {
+            Ok(Some(HANDSHAKE)) => {}
+            Ok(Some(_)) => return Ok(Connection::plain(stream)),
             _ => return Err(None),
         }
         let credentials = self.in_use();
@@ -86,7 +85,7 @@ impl Tls {
     /// # Errors
     /// If there is no connection, or one of both sides refuses the other's certificate. Nothing was sent
     /// then.
-    pub(crate) async fn dial<E, F: Future<Output = Result<(TcpStream, Duration), E>>>(
+    pub(crate) async fn dial<E, F: Future<Output = Result<(Socket, Duration), E>>>(
         tls: Option<&Self>,
         address: &str,
         within: Duration,
@@ -115,7 +114,7 @@ impl Tls {
         Err(DialError::Tls(explain::handshake(&error)))
     }
 
-    async fn connect(&self, stream: TcpStream, address: &str, http2: bool) -> io::Result<Connection> {
+    async fn connect(&self, stream: Socket, address: &str, http2: bool) -> io::Result<Connection> {
         let credentials = self.in_use();
         let connector = TlsConnector::from(credentials.client.clone());
         let offered = if http2 { vec![HTTP2.to_vec()] } else { Vec::new() };
@@ -135,7 +134,7 @@ impl Tls {
     }
 
     /// The connection after a handshake with `credentials`.
-    fn established(&self, stream: TlsStream<TcpStream>, credentials: &Credentials) -> Connection {
+    fn established(&self, stream: TlsStream<Socket>, credentials: &Credentials) -> Connection {
         let chain = stream.get_ref().1.peer_certificates();
         let trust = chain.map(|chain| {
             self.loaded.open.add(Accepted {

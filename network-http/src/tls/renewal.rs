@@ -158,7 +158,7 @@ impl Tls {
                 tls.remind();
             };
             // It may fail when the runtime ends.
-            let _ = tokio::task::spawn_blocking(look).await;
+            let _ = openraft_adapters::system::thread::spawn_blocking(look).await;
             if self.mode == TlsMode::Prefer {
                 self.loaded.plain_text.log();
             }

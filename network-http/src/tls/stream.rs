@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::{Connected, Connection as HttpConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::names::Shown;
 use super::trust::{Half, Trust};
+use crate::socket::Socket;
 
-type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+type Stream = Either<Socket, Box<TlsStream<Socket>>>;
 
 /// A connection to another program, with or without TLS.
 #[derive(Debug)]
@@ -28,15 +28,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn plain(stream: TcpStream) -> Self {
+    pub(crate) fn plain(stream: Socket) -> Self {
         Self { stream: Either::Left(stream), shown: None, trust: None, round_trip: None }
     }
 
-    pub(super) fn encrypted(
-        stream: TlsStream<TcpStream>,
-        shown: Option<Shown>,
-        trust: Option<Trust>,
-    ) -> Self {
+    pub(super) fn encrypted(stream: TlsStream<Socket>, shown: Option<Shown>, trust: Option<Trust>) -> Self {
         Self { stream: Either::Right(Box::new(stream)), shown, trust, round_trip: None }
     }
 
@@ -44,8 +40,8 @@ impl Connection {
         Self { round_trip: Some(round_trip), ..self }
     }
 
-    /// The TCP connection below.
-    pub(crate) fn tcp(&self) -> &TcpStream {
+    /// The connection below.
+    pub(crate) fn socket(&self) -> &Socket {
         match &self.stream {
             Either::Left(stream) => stream,
             Either::Right(stream) => stream.get_ref().0,

@@ -52,7 +52,7 @@ async fn shake_hands(server: &Tls, client: &Tls) -> (Option<String>, Option<Stri
     let address = listener.local_addr().unwrap().to_string();
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
-        server.accept(stream).await
+        server.accept(stream.into()).await
     };
     let dialer = Dialer::new(Some(client.clone()), LONG);
     let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));
@@ -122,7 +122,7 @@ async fn a_client_that_sends_a_request_at_once_learns_that_it_needs_a_certificat
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let refusing = async {
         let (stream, _) = listener.accept().await.unwrap();
-        server.accept(stream).await.unwrap_err().unwrap().close().await;
+        server.accept(stream.into()).await.unwrap_err().unwrap().close().await;
     };
     let asking = async {
         let name = HOST.to_owned().try_into().unwrap();

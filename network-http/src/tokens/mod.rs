@@ -132,7 +132,7 @@ impl TokenSet {
             tokio::time::sleep(LOOK_EVERY).await;
             let token = self.clone();
             // It may fail when the runtime ends.
-            let _ = tokio::task::spawn_blocking(move || token.reload()).await;
+            let _ = openraft_adapters::system::thread::spawn_blocking(move || token.reload()).await;
         }
     }
 

@@ -4,6 +4,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes, BytesMut};
+use openraft_adapters::system::thread::block_on;
 use tokio::sync::mpsc;
 
 /// The approximate size of a chunk.
@@ -41,7 +42,7 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = self.held.split().freeze();
-        self.chunks.blocking_send(chunk).map_err(|_| io::Error::other("nobody takes the snapshot any more"))
+        block_on(self.chunks.send(chunk)).map_err(|_| io::Error::other("nobody takes the snapshot any more"))
     }
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct ChunkReader {
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.held.is_empty() {
-            match self.chunks.blocking_recv() {
+            match block_on(self.chunks.recv()) {
                 Some(chunk) => self.held = chunk?,
                 None => return Ok(0),
             }

@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
+use openraft_adapters::system::adopt;
 use openraft_client::App;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
@@ -103,7 +105,7 @@ impl<A: App> SharedApp<A> {
             return LOOKS.run(is_quick, move || work(None)).await;
         };
         let (mut tell, told) = oneshot::channel();
-        runtime.spawn(async move {
+        let waiting = async move {
             let turn = tokio::select! {
                 biased;
                 () = tell.closed() => return,
@@ -111,7 +113,8 @@ impl<A: App> SharedApp<A> {
             };
             let done = LOOKS.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
             drop(tell.send(done));
-        });
+        };
+        runtime.spawn(adopt(waiting.boxed()));
         match told.await {
             Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
             Err(_) => std::future::pending().await,

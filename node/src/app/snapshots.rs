@@ -4,11 +4,11 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{SnapshotSink, SnapshotSource, StorageError};
 use tokio::sync::mpsc;
 
 use super::pipe;
-use crate::blocking;
 
 /// Writes the content of a snapshot.
 pub(super) type WriteContent = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
@@ -24,10 +24,10 @@ pub(super) fn store(
 ) -> BoxFuture<'_, Result<(), StorageError>> {
     Box::pin(async move {
         let (mut out, mut chunks) = pipe::writer();
-        let writing = blocking::spawn(move || write(&mut out).and_then(|()| out.flush()));
+        let writing = spawn_blocking(move || write(&mut out).and_then(|()| out.flush()));
         let reading = check.map(|check| {
             let (chunks, mut reader) = pipe::reader();
-            (chunks, blocking::spawn(move || check(&mut reader)))
+            (chunks, spawn_blocking(move || check(&mut reader)))
         });
         let mut offset = 0;
         while let Some(chunk) = chunks.recv().await {
@@ -58,7 +58,7 @@ pub(super) async fn load<T: Send + 'static>(
     restore: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
     let (chunks, mut reader) = pipe::reader();
-    let restoring = blocking::spawn(move || restore(&mut reader));
+    let restoring = spawn_blocking(move || restore(&mut reader));
     let fed = feed(id, source, chunks).await;
     let restored = restoring.await;
     fed?;

@@ -6,6 +6,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{LazyLock, mpsc};
 
+use openraft_adapters::system::simulated;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
 
@@ -50,6 +51,9 @@ impl Pool {
 
     /// `work` is in a box, because tokio's code would otherwise be compiled again for every application.
     fn start(&self, runtime: Handle, work: Box<dyn FnOnce() + Send>) {
+        if let Some(program) = simulated() {
+            return drop(program.start_thread(work));
+        }
         // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking
         // task is under way.
         let holds_clock = (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| {

@@ -4,14 +4,14 @@
 //! and the next start moves that store aside. As long as the note is there, the node joins the members in it,
 //! and forms no cluster whatever list it was given.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use openraft_adapters::system::fs::{self, File};
+use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
 use openraft_engine::{BasicNode, StoreId};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -39,7 +39,7 @@ impl RejoinNote {
         let path = dir.join(NOTE_FILE);
         let note = match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice::<Self>(&bytes).map_err(|error| error.to_string()),
-            Err(_) if !path.exists() => return Ok(None),
+            Err(_) if !fs::exists(&path) => return Ok(None),
             Err(error) => Err(error.to_string()),
         };
         let note = note.and_then(|note| {
@@ -63,8 +63,8 @@ impl RejoinNote {
         let mut file = File::create(dir.join(NEW_NOTE_FILE))?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
-        fs::rename(dir.join(NEW_NOTE_FILE), dir.join(NOTE_FILE))?;
-        File::open(dir)?.sync_all()
+        fs::rename(&dir.join(NEW_NOTE_FILE), &dir.join(NOTE_FILE))?;
+        fs::sync_dir(dir)
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Rejoining {
     /// `None` if the program has stores of its own.
     pub(crate) dir: Option<PathBuf>,
     /// Held while the note is written or removed.
-    note_lock: Mutex<()>,
+    note_lock: SlowMutex<()>,
     /// Whether the node was started to be a voter.
     pub(crate) promote: bool,
     /// The note, for a node that is in no cluster and so can join without a restart.
@@ -89,7 +89,7 @@ impl Rejoining {
         let (told, waiting) = (watch::Sender::new(None), watch::Sender::new(None));
         Arc::new(Self {
             dir,
-            note_lock: Mutex::new(()),
+            note_lock: SlowMutex::new(()),
             promote,
             told,
             waiting,
@@ -114,7 +114,7 @@ impl Rejoining {
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
     pub(crate) async fn forget(self: &Arc<Self>, new: StoreId) {
         let removed = self.in_directory(move |dir| match RejoinNote::read(dir) {
-            Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(dir.join(NOTE_FILE)),
+            Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(NOTE_FILE)),
             _ => Ok(()),
         });
         if let Err(error) = removed.await {
@@ -127,7 +127,7 @@ impl Rejoining {
         work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let this = self.clone();
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_blocking(move || {
             let _held = this.note_lock.lock();
             work(this.dir.as_deref().ok_or_else(|| io::Error::other("its program has stores of its own"))?)
         });
@@ -157,7 +157,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let whole = r#"{"old_store":5,"members":[],"promote":true}"#;
         for length in 0..=whole.len() {
-            fs::write(dir.path().join(NOTE_FILE), &whole[..length]).unwrap();
+            std::fs::write(dir.path().join(NOTE_FILE), &whole[..length]).unwrap();
             assert!(RejoinNote::read(dir.path()).unwrap_err().contains("move that file aside"), "{length}");
         }
     }

@@ -10,11 +10,12 @@ mod take;
 #[cfg(feature = "sled")]
 mod target;
 
-use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::fs::File;
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_client::ReadError;
 use openraft_core::Fatal;
 use openraft_engine::{ClusterVersion, LogId};
@@ -134,7 +135,7 @@ impl Backup {
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    tokio::task::spawn_blocking(work)
+    spawn_blocking(work)
         .await
         .unwrap_or_else(|panic| Err(StorageError::new("working on a backup", &panic).into()))
 }

@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use openraft_adapters::system::fs::{self, Entry};
+use openraft_adapters::system::thread::block_on;
 use openraft_adapters::{IdentityStore, SnapshotMetaOf, flushed};
 use openraft_engine::{BasicNode, Membership, StoredMembership};
 use openraft_storage_sled::{SledOptions, SledStore, SnapshotWriter};
@@ -41,7 +43,7 @@ impl Backup {
     ) -> Result<(), BackupError> {
         check::reachable(&format!("node {id}"), address)
             .map_err(|error| BackupError::Directory { reason: error.into_reason() })?;
-        if self.file.metadata().is_ok_and(|found| !found.is_file()) {
+        if matches!(fs::entry(&self.file), Ok(Entry::Dir | Entry::Other)) {
             return Err(self.refused("it is read twice, so it must be a file: save it in one first"));
         }
         let dir = dir.as_ref().to_owned();
@@ -86,7 +88,7 @@ impl Backup {
         let file = self.file.clone();
         let reading = on_disk(move || {
             Self::read(file, &mut |piece| {
-                pieces.blocking_send(Bytes::copy_from_slice(piece)).map_err(io::Error::other)
+                block_on(pieces.send(Bytes::copy_from_slice(piece))).map_err(io::Error::other)
             })
         });
         let writing = async move {

@@ -5,10 +5,11 @@
 //! then the directory has files and no marker, and so no node starts on it. The names are noted before they
 //! move, so that the next restore removes only what an interrupted one has left.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::TryLockError;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::fs::{self, File, LockKind};
 use openraft_storage_sled::{OpenError, SledStore};
 
 use super::BackupError;
@@ -49,16 +50,16 @@ impl Target {
 
     /// Moves the store, which is complete and closed, into the directory.
     pub(super) fn finish(&self) -> Result<(), BackupError> {
-        if self.dir.join(MARKER).exists() {
+        if fs::exists(&self.dir.join(MARKER)) {
             return Err(not_empty(&self.dir, MARKER));
         }
         let (dir, from) = (&self.dir, self.unfinished());
         let moved = || {
             for name in self.note_names()? {
-                fs::rename(from.join(&name), dir.join(&name))?;
+                fs::rename(&from.join(&name), &dir.join(&name))?;
             }
             sync_dir(dir)?;
-            fs::rename(from.join(MARKER), dir.join(MARKER))?;
+            fs::rename(&from.join(MARKER), &dir.join(MARKER))?;
             sync_dir(dir)?;
             remove(&from)
         };
@@ -68,10 +69,7 @@ impl Target {
     /// The files of the store besides its marker. Their list is durable when this returns.
     fn note_names(&self) -> io::Result<Vec<String>> {
         let from = self.unfinished();
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&from)? {
-            names.push(entry?.file_name().to_string_lossy().into_owned());
-        }
+        let mut names: Vec<_> = fs::list(&from)?.iter().map(|path| name_of(path)).collect();
         names.retain(|name| name != MARKER);
         let mut list = File::create(from.join(MOVED))?;
         list.write_all(names.join("\n").as_bytes())?;
@@ -94,9 +92,9 @@ fn create_missing(dir: &Path, created: &mut Vec<PathBuf>) -> io::Result<()> {
     // Without a `/` or `/.` at its end.
     let dir: PathBuf = dir.components().collect();
     let missing: Vec<_> =
-        dir.ancestors().take_while(|path| *path != Path::new("") && !path.exists()).collect();
+        dir.ancestors().take_while(|path| *path != Path::new("") && !fs::exists(path)).collect();
     for path in missing.into_iter().rev() {
-        if !path.exists() {
+        if !fs::exists(path) {
             create_dir(path, if path == dir { 0o700 } else { 0o777 })?;
             created.push(path.to_owned());
         }
@@ -116,11 +114,11 @@ fn remove_created(created: &[PathBuf]) {
 fn claim(dir: &Path) -> Result<File, BackupError> {
     let lock = File::open(dir).map_err(failed(dir))?;
     // A file system that cannot lock a directory is no reason to fail.
-    if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+    if let Err(TryLockError::WouldBlock) = lock.try_lock(LockKind::Exclusive) {
         let reason = format!("another restore is writing to {}: wait for it", dir.display());
         return Err(BackupError::Directory { reason });
     }
-    if dir.join(MARKER).exists() {
+    if fs::exists(&dir.join(MARKER)) {
         return Err(not_empty(dir, MARKER));
     }
     remove_unfinished(dir).map_err(failed(dir))?;
@@ -139,12 +137,11 @@ fn claim(dir: &Path) -> Result<File, BackupError> {
 /// a whole store, and stay.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let unfinished = dir.join(UNFINISHED);
-    match fs::read_to_string(unfinished.join(MOVED)) {
-        Ok(names) if !dir.join(MARKER).exists() => {
-            for entry in fs::read_dir(dir)? {
-                let entry = entry?;
-                if names.lines().any(|name| entry.file_name() == name) {
-                    remove(&entry.path())?;
+    match fs::read_to_string(&unfinished.join(MOVED)) {
+        Ok(names) if !fs::exists(&dir.join(MARKER)) => {
+            for path in fs::list(dir)? {
+                if names.lines().any(|name| name_of(&path) == name) {
+                    remove(&path)?;
                 }
             }
             sync_dir(dir)?;
@@ -153,6 +150,10 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
         _ => {}
     }
     remove(&unfinished)
+}
+
+fn name_of(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn not_empty(dir: &Path, found: &str) -> BackupError {
@@ -169,6 +170,8 @@ fn failed(dir: &Path) -> impl FnOnce(io::Error) -> BackupError {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use openraft_storage_sled::SledOptions;
 
     use super::*;

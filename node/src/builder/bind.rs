@@ -5,7 +5,7 @@ use std::mem;
 
 use futures::future::BoxFuture;
 use openraft_engine::BasicNode;
-use openraft_network_http::{Dns, Listeners, Resolver, Role, TlsMode};
+use openraft_network_http::{Dns, Listener, Listeners, Resolver, Role, TlsMode};
 use tokio::net::TcpListener;
 
 use super::check;
@@ -46,13 +46,13 @@ impl Settings {
             let advertised = given.unwrap_or_else(|| listens_at.clone());
             check::reachable(&format!("node {id}"), &advertised)?;
             check::members(&advertised, &self.join)?;
-            let mut listeners = Listeners::new(listener);
+            let mut listeners = vec![(listener, Role::Node)];
             for (address, highest) in self.listen_also.clone() {
                 let (listener, address) = listen(None, Some(address)).await?;
                 tracing::info!(id, listen = %address, "a further address serves the roles up to {highest}");
-                listeners = listeners.and(listener, highest);
+                listeners.push((listener, highest));
             }
-            Ok((listeners, Addresses { listens_at, advertised, list }))
+            Ok((Listeners::of(listeners), Addresses { listens_at, advertised, list }))
         })
     }
 
@@ -80,15 +80,15 @@ impl Settings {
 async fn listen(
     listener: Option<TcpListener>,
     listen: Option<String>,
-) -> Result<(TcpListener, String), StartError> {
+) -> Result<(Listener, String), StartError> {
     let failed = |address: &str, source| StartError::Listen { address: address.to_owned(), source };
     let (listener, listen) = match (listener, listen) {
-        (Some(listener), listen) => (listener, listen.unwrap_or_else(|| ":0".to_owned())),
+        (Some(listener), listen) => (listener.into(), listen.unwrap_or_else(|| ":0".to_owned())),
         (None, Some(listen)) => {
             check::listens(&listen)?;
             // Unlike a lookup by tokio, this one does not keep the program from ending if it hangs.
             let found = Dns.resolve(&listen).await.map_err(|source| failed(&listen, source))?;
-            (TcpListener::bind(&found[..]).await.map_err(|source| failed(&listen, source))?, listen)
+            (Listener::bind(&found).await.map_err(|source| failed(&listen, source))?, listen)
         }
         (None, None) => {
             return Err(StartError::Incomplete(

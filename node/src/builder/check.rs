@@ -20,6 +20,7 @@ pub(crate) fn runtime() -> Result<(), StartError> {
     match tokio::runtime::Handle::try_current() {
         Ok(_) => {
             // Panic here if timers are off, and not later in a task that the caller does not see.
+            #[allow(clippy::disallowed_methods)] // Nobody waits for it.
             drop(tokio::time::sleep(Duration::ZERO));
             Ok(())
         }

@@ -38,7 +38,7 @@ impl StartupAnswers {
     pub(super) fn of_node(mut self, known: Identity<u64>) -> Self {
         self.status = NodeStatus {
             id: known.replica.node_id,
-            pid: std::process::id(),
+            pid: openraft_adapters::system::process_id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_version: Some(ClusterVersion::NEWEST.0),
             role: "starting".to_owned(),

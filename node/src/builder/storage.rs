@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+#[cfg(feature = "sled")]
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
 use openraft_client::App;
 #[cfg(feature = "sled")]
@@ -11,8 +13,6 @@ use openraft_storage_sled::{SledOptions, SledStore};
 use crate::app::types::NodeTypes;
 #[cfg(feature = "sled")]
 use crate::arrival::rejoining::RejoinNote;
-#[cfg(feature = "sled")]
-use crate::blocking;
 use crate::error::StartError;
 use crate::observe::report::DiskCounters;
 #[cfg(feature = "sled")]
@@ -52,7 +52,7 @@ impl<A: App> Storage<A> {
 #[cfg(feature = "sled")]
 async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
     let path = dir.clone();
-    let opened = blocking::spawn(move || open_store(&path, options)).await;
+    let opened = spawn_blocking(move || open_store(&path, options)).await;
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
     let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
     let store = store.map_err(unusable)?;

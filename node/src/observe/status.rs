@@ -65,7 +65,7 @@ impl Replica {
         let standing = self.standing.borrow().clone();
         let mut status = NodeStatus {
             id: metrics.id,
-            pid: std::process::id(),
+            pid: openraft_adapters::system::process_id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_version: Some(ClusterVersion::NEWEST.0),
             address: host.address.clone(),

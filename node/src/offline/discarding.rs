@@ -4,17 +4,17 @@
 //! store, as its group 0.
 
 use std::fmt::Display;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use openraft_adapters::system::fs;
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, flushed};
 use openraft_engine::{BasicNode, LogIdOptionExt};
 use openraft_storage_sled::{SledOptions, SledStore};
 
 use super::files::{remove, sync_dir};
 use crate::app::pipe::CHUNK_BYTES;
-use crate::blocking;
 use crate::parts::{GROUP, NodeTypeConfig};
 
 /// How much of the log is read at once, in bytes.
@@ -150,7 +150,7 @@ impl<C: NodeTypeConfig> Copying<C> {
 /// Gives the complete copy `partial` a name in `dir` that no earlier one has.
 fn give_name(dir: &Path, partial: &Path, group: u64) -> std::io::Result<PathBuf> {
     let mut places = (1..=u64::MAX).map(|number| dir.join(format!("set-aside-group-{group}-{number}")));
-    let place = places.find(|place| !place.exists()).expect("no directory has so many entries");
+    let place = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
     fs::rename(partial, &place)?;
     sync_dir(dir).map(|()| place)
 }
@@ -162,5 +162,5 @@ fn not_written(cause: impl Display) -> String {
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    blocking::spawn(work).await.map_err(not_written)?
+    spawn_blocking(work).await.map_err(not_written)?
 }

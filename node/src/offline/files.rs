@@ -1,22 +1,27 @@
 //! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
 //! the directory around it, so that the node's own user can start afterwards.
 
-use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
+
+use openraft_adapters::system::fs::{self, Entry, File};
+use openraft_adapters::system::is_simulated;
 
 /// Creates the directory `path`, and makes its name durable.
 pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
-    DirBuilder::new().mode(mode).create(path)?;
+    fs::create_dir(path, mode)?;
     give_to_owner(path)?;
     sync_dir(&path.with_file_name("."))
 }
 
 /// Gives `path` to the owner of the directory in which it lies, if root has created it.
 pub(crate) fn give_to_owner(path: &Path) -> io::Result<()> {
-    let around = fs::metadata(path.with_file_name("."))?;
-    if fs::symlink_metadata(path)?.uid() == 0 && around.uid() != 0 {
+    if is_simulated() {
+        return Ok(());
+    }
+    let around = path.with_file_name(".").metadata()?;
+    if path.symlink_metadata()?.uid() == 0 && around.uid() != 0 {
         lchown(path, Some(around.uid()), Some(around.gid()))?;
     }
     Ok(())
@@ -33,9 +38,9 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Removes a file, or a directory with all that is in it, if it is there.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
+    match fs::own_entry(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(Entry::Dir) => fs::remove_dir_all(path),
         _ => fs::remove_file(path),
     }
 }

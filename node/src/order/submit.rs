@@ -42,8 +42,7 @@ impl Replica {
 
     /// See [`RaftNode::open_session`](crate::RaftNode::open_session).
     pub(crate) async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        let mut drawn = [0; 16];
-        getrandom::fill(&mut drawn)
+        let drawn = openraft_adapters::system::random()
             .map_err(|error| WriteError::Refused { reason: format!("no random number: {error}") })?;
         let session = ClientSession { client_id: u128::from_le_bytes(drawn), sequence: 0 };
         let _: LogId<u64> = self.order(Order::OpenSession(session.client_id)).await?;

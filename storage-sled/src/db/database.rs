@@ -3,14 +3,16 @@
 //! sled writes whenever it opens: it overwrites the rest of its newest segment, and stores its page table. So
 //! a directory that must not change, or has no room, is read from a copy.
 
-use std::fs::{self, File};
 use std::io;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::fs::{self, Entry, File};
+use openraft_adapters::system::thread;
 use openraft_log_store::system::forget_cached;
 
+use super::tree::Tree;
 use crate::directory::disk::{Disk, DiskFile};
 use crate::directory::error::OpenError;
 use crate::directory::files;
@@ -27,7 +29,7 @@ pub(crate) struct Sizes {
 pub(crate) struct Database {
     dir: PathBuf,
     /// `None` only while this value is being dropped.
-    db: Option<sled::Db>,
+    db: Option<Tree>,
     /// Another descriptor of sled's file, for the barrier. `None` for a copy.
     barrier: Option<Box<dyn DiskFile>>,
 }
@@ -56,12 +58,11 @@ impl Database {
         let failed = |e| OpenError::io(dir, "copying its database", e);
         let wanted = |name: &str| names::is_of_sled(name) && !names::is_half_written(name);
         let paths = files::list(dir, wanted).map_err(failed)?;
-        let bytes: u64 = paths.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+        let bytes: u64 = paths.iter().flat_map(File::open).flat_map(|file| file.len()).sum();
         let copy = files::temporary(dir, bytes + 2 * sizes.segment_bytes as u64)?;
         for path in paths {
             let to = copy.path().join(path.file_name().unwrap_or_default());
-            let copied = File::open(path).and_then(|mut from| io::copy(&mut from, &mut File::create(to)?));
-            copied.map_err(failed)?;
+            fs::copy_content(&path, &to).map_err(failed)?;
         }
         Ok(Self { dir: dir.to_owned(), db: Some(open_sled(dir, copy.path(), sizes)?), barrier: None })
     }
@@ -83,9 +84,9 @@ impl Database {
 }
 
 impl Deref for Database {
-    type Target = sled::Db;
+    type Target = Tree;
 
-    fn deref(&self) -> &sled::Db {
+    fn deref(&self) -> &Tree {
         self.db.as_ref().expect("sled is closed only when its `Database` is dropped")
     }
 }
@@ -102,7 +103,15 @@ impl Drop for Database {
 }
 
 /// Opens sled in `place`, for the store in `dir`.
-fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenError> {
+fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> {
+    if openraft_adapters::system::is_simulated() {
+        #[cfg(feature = "testing")]
+        let opened = super::simulated::Records::open(place).map(Tree::Simulated);
+        #[cfg(not(feature = "testing"))]
+        let opened =
+            Err(io::Error::other("a simulation needs the feature `testing` of openraft-storage-sled"));
+        return opened.map_err(|e| OpenError::io(dir, "opening its database", e));
+    }
     let config = sled::Config::new()
         .path(place)
         .cache_capacity(sizes.cache_bytes)
@@ -115,13 +124,13 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenErr
         // This process holds the directory's lock. So only its own threads can hold sled's lock, while they
         // close an earlier handle.
         match catch_unwind(AssertUnwindSafe(|| config.open())) {
-            Ok(Ok(db)) => return Ok(db),
+            Ok(Ok(db)) => return Ok(Tree::Sled(db)),
             Ok(Err(sled::Error::Io(e))) if e.to_string().contains("could not acquire lock") => {
                 if tries == 0 {
                     return Err(OpenError::InUse { dir: dir.to_owned(), process: std::process::id() });
                 }
                 tries -= 1;
-                std::thread::sleep(REOPEN_PAUSE);
+                thread::sleep(REOPEN_PAUSE);
             }
             // sled reports a file that ends too early as an error of the system.
             Ok(Err(sled::Error::Io(e))) if e.kind() != io::ErrorKind::UnexpectedEof => {
@@ -135,8 +144,8 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<sled::Db, OpenErr
 
 /// Refuses a store whose database is gone or empty: sled would begin a new one.
 pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
-    match fs::metadata(dir.join(DB)) {
-        Ok(file) if file.len() > 0 => Ok(()),
+    match fs::entry(&dir.join(DB)) {
+        Ok(Entry::File(1..) | Entry::Dir) => Ok(()),
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(OpenError::io(dir, "finding its database", e)),
         _ => Err(OpenError::damaged(dir, format!("its identity: the file {DB} is empty or gone"))),
     }
@@ -146,8 +155,10 @@ pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
 /// sled opens it, sled takes the whole segment for an unfinished write and overwrites it, with all values in
 /// it.
 pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
-    let forget =
-        |path: &PathBuf| if path.is_file() { forget_cached(&File::open(path)?, path) } else { Ok(()) };
+    let forget = |path: &PathBuf| match fs::entry(path) {
+        Ok(Entry::File(_)) => forget_cached(&File::open(path)?, path),
+        _ => Ok(()),
+    };
     let forgotten = files::of_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
     forgotten.map_err(|e| OpenError::io(dir, "writing what an earlier process left", e))?;
     let read = File::open(dir.join(DB)).and_then(|mut db| io::copy(&mut db, &mut io::sink()));

@@ -7,11 +7,10 @@
 //! The file has two blocks, which are written in turn, so a torn write leaves the number before. Each begins
 //! with the number (8 bytes, little-endian), sealed like a value of sled.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use openraft_log_store::system::read_at;
+use openraft_adapters::system::fs::File;
 
 use super::format::{self, SEAL_BYTES};
 use crate::directory::disk::{Disk, DiskFile};
@@ -45,7 +44,7 @@ pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
     };
     let of_block = |block: u64| {
         let mut sealed = [0; SEAL_BYTES + 8];
-        read_at(&file, &mut sealed, block * BLOCK).ok()?;
+        file.read_at(&mut sealed, block * BLOCK).ok()?;
         let number = format::unseal(EVIDENCE.as_bytes(), &sealed).ok()?;
         Some(Latest { batches: u64::from_le_bytes(number.try_into().ok()?), block })
     };

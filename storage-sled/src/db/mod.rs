@@ -1,6 +1,7 @@
 //! The sled database of a store, and the one thread that writes to it.
 //!
-//! - `database`: sled, in place or from a copy.
+//! - `database`: sled, in place or from a copy. `tree`: its keys and values. `simulated`: what takes
+//!   its place in a simulation.
 //! - `format`: keys, and values with checksums.
 //! - `queue`, `writer`: the queue of writes, and the thread that carries them out. `metrics`: its counters.
 //! - `shared`: what the handles of a store share with that thread.
@@ -17,5 +18,8 @@ pub(crate) mod notes;
 pub(crate) mod old_data;
 pub(crate) mod queue;
 pub(crate) mod shared;
+#[cfg(feature = "testing")]
+mod simulated;
 pub(crate) mod tally;
+pub(crate) mod tree;
 pub(crate) mod writer;

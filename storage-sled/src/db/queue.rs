@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use openraft_adapters::system::thread::Condvar;
 use openraft_adapters::{IoFlushed, StorageError};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// One key and its new value, or `None` to remove it.
@@ -78,7 +79,7 @@ pub(crate) enum Taken {
 impl Queue {
     pub(crate) fn submit(&self, submission: Submission) {
         self.state.lock().items.push_back(submission);
-        self.work.notify_one();
+        self.work.notify_all();
     }
 
     /// Submits changes of keys, and waits until they are durable.
@@ -145,6 +146,6 @@ impl Queue {
     /// Tells the writer to end when the queue is empty.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.work.notify_one();
+        self.work.notify_all();
     }
 }

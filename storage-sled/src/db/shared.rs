@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use openraft_adapters::StorageError;
 use openraft_adapters::engine::ClusterVersion;
+use openraft_adapters::system::thread::SlowMutex;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 
 use super::database::Database;
 use super::format::SEAL_BYTES;
 use super::metrics::Counters;
 use super::queue::Queue;
 use crate::directory::disk::{self, Disk, SHORTAGE_PAUSE};
+use crate::directory::files::Temporary;
 use crate::directory::lock::Lock;
 use crate::directory::marker::Marker;
 use crate::directory::names::DB;
@@ -95,11 +96,11 @@ pub(crate) struct SharedStore {
     pub(crate) counters: Counters,
     pub(crate) frozen: Option<Frozen>,
     /// The marker of the directory, equal to the one in its file.
-    pub(crate) marker: Mutex<Marker>,
+    pub(crate) marker: SlowMutex<Marker>,
     /// A store that was opened on a full disk has a copy here, until there is room.
     pub(crate) database: Mutex<Arc<Database>>,
     /// Holds the logs and snapshots of a frozen store whose directory does not have them in files.
-    pub(crate) _temporary: Option<TempDir>,
+    pub(crate) _temporary: Option<Temporary>,
     /// Released after the database was closed.
     pub(crate) _lock: Lock,
 }
@@ -143,12 +144,9 @@ impl SharedStore {
         Ok(())
     }
 
-    /// How many bytes sled has written to its log, as sled counts them. It never decreases. It is exact after
-    /// a flush.
+    /// How many bytes sled has written to its log.
     pub(crate) fn position(&self) -> u64 {
-        // This function of sled is public, but not documented. If another version of sled counts something
-        // else, the tests that count barriers, and the bytes between them, fail.
-        u64::try_from(self.db().context.pagecache.log.stable_offset()).unwrap_or(0)
+        self.db().position()
     }
 
     /// The barrier: when this returns, everything that sled has flushed survives a power failure.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format;
 use super::queue::Write;
+use super::tree::Tree;
 
 /// Each batch that changes a value which counts writes the tally too, so no crash separates them. Logs and
 /// snapshots of earlier formats do not count.
@@ -27,25 +28,25 @@ fn checksum(key: &[u8], value: &[u8]) -> u64 {
 }
 
 /// The checksum of each value that counts, up to the first one that cannot be read.
-fn checksums(db: &sled::Db) -> impl Iterator<Item = Result<u64, sled::Error>> {
+fn checksums(db: &Tree) -> impl Iterator<Item = Result<u64, sled::Error>> {
     db.range(..format::TALLY).map(|item| item.map(|(key, value)| checksum(&key, &value)))
 }
 
 impl Tally {
     /// The tally in `db`; that of an empty database if it is missing or cannot be read.
-    pub(crate) fn stored(db: &sled::Db) -> Self {
+    pub(crate) fn stored(db: &Tree) -> Self {
         let value = db.get(format::TALLY).ok().flatten();
         value.and_then(|value| format::unseal_value(format::TALLY, &value).ok()).unwrap_or_default()
     }
 
     /// A tally that accepts `db` as it is now.
-    pub(crate) fn anew(db: &sled::Db) -> Self {
+    pub(crate) fn anew(db: &Tree) -> Self {
         let digest = checksums(db).map_while(Result::ok).fold(0, u64::wrapping_add);
         Self { batches: Self::stored(db).batches + 1, digest }
     }
 
     /// What `db` has lost, in words, if the evidence says that `batches` were durable.
-    pub(crate) fn loss(db: &sled::Db, batches: u64) -> Option<String> {
+    pub(crate) fn loss(db: &Tree, batches: u64) -> Option<String> {
         let tally = Self::stored(db);
         if tally.batches < batches {
             return Some(format!("the file db ends after {} of its {batches} writes", tally.batches));
@@ -59,7 +60,7 @@ impl Tally {
 
     /// Counts a batch that is about to change `db`. Returns whether it changes a value that counts. Each key
     /// must occur once.
-    pub(crate) fn count(&mut self, db: &sled::Db, batch: &[Write]) -> Result<bool, sled::Error> {
+    pub(crate) fn count(&mut self, db: &Tree, batch: &[Write]) -> Result<bool, sled::Error> {
         let mut counts = false;
         for (key, value) in batch.iter().filter(|(key, _)| key.as_slice() < format::TALLY) {
             let old = db.get(key)?.map_or(0, |old| checksum(key, &old));

@@ -194,17 +194,11 @@ impl Writer {
         let counters = &self.shared.counters;
         Counters::add(&counters.batches, 1);
         Counters::add(&counters.payload_bytes, set.bytes as u64);
-        let (writes, mut batch) = (Vec::from_iter(set.writes), sled::Batch::default());
+        let mut writes = Vec::from_iter(set.writes);
         if self.tally.count(&self.shared.db(), &writes).map_err(|e| self.failed(&e))? {
-            batch.insert(format::TALLY, self.tally.sealed());
+            writes.push((format::TALLY.to_vec(), Some(self.tally.sealed())));
         }
-        for (key, value) in writes {
-            match value {
-                Some(value) => batch.insert(key, value),
-                None => batch.remove(key),
-            }
-        }
-        self.shared.db().apply_batch(batch).map_err(|e| self.failed(&e))?;
+        self.shared.db().apply_batch(writes).map_err(|e| self.failed(&e))?;
         self.flush()?;
         if self.shared.position().saturating_sub(self.barrier_at) > self.shared.limits.barrier_bytes {
             self.barrier()?;

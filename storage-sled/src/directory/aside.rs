@@ -7,6 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::fs;
+
 use super::disk::{Disk, System};
 use super::error::OpenError;
 use super::files;
@@ -32,7 +34,7 @@ pub(crate) fn set_aside_on(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, OpenE
     let missing = || OpenError::Missing { dir: dir.to_owned() };
     // A store that has lost its marker still has its lock. Without both, a file named `db` or `log` is
     // somebody else's.
-    if ![names::MARKER, LOCK_FILE].iter().any(|name| dir.join(name).exists()) {
+    if ![names::MARKER, LOCK_FILE].iter().any(|name| fs::exists(&dir.join(name))) {
         return Err(missing());
     }
     let _lock = Lock::to_write(dir)?;
@@ -72,7 +74,7 @@ fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
 /// subdirectory of its own.
 pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}database-{number}")));
-    let aside = places.find(|place| !place.exists()).expect("no directory has so many entries");
+    let aside = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
     let of_database = |name: &str| names::is_of_sled(name) || [names::BLOBS, names::EVIDENCE].contains(&name);
     let moved = files::list(dir, of_database).and_then(|paths| {
         disk.create_dir(&aside)?;

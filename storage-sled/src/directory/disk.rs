@@ -1,12 +1,13 @@
 //! The changes that this crate makes to files, as traits: tests put a disk below them that loses what was not
 //! synced, or fails. sled and the log store write their own files.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use openraft_log_store::system::{self, private_file};
+use openraft_adapters::system::fs::{self, File, Open};
+use openraft_adapters::system::{simulated, thread};
+use openraft_log_store::system;
 use rustix::io::Errno;
 
 use super::owner;
@@ -54,9 +55,11 @@ impl Disk for System {
     fn create(&self, path: &Path, like: Option<&Path>) -> io::Result<Box<dyn DiskFile>> {
         // What has this name may belong to another user, or be a link.
         self.remove(path)?;
-        let file = with_descriptor(|| private_file().create_new(true).open(path))?;
+        let file = with_descriptor(|| File::private(path, Open::New))?;
         system::inherit_owner(path);
-        if let Some(like) = like.and_then(|like| fs::metadata(like).ok()) {
+        if let Some(file) = file.real()
+            && let Some(like) = like.and_then(|like| like.metadata().ok())
+        {
             // This fails on file systems without permissions.
             let _ = file.set_permissions(like.permissions());
             owner::give(path, &like);
@@ -65,7 +68,7 @@ impl Disk for System {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(with_descriptor(|| private_file().open(path))?))
+        Ok(Box::new(with_descriptor(|| File::private(path, Open::Existing))?))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -85,14 +88,13 @@ impl Disk for System {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         // Only the opening of the directory can lack a descriptor, so no failed sync is tried again.
-        with_descriptor(|| system::sync_dir(dir))
+        with_descriptor(|| fs::sync_dir(dir))
     }
 }
 
 impl DiskFile for File {
     fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.seek(SeekFrom::Start(at))?;
-        self.write_all(bytes)
+        File::write_at(self, bytes, at)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -114,7 +116,7 @@ pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io:
                 if !std::mem::replace(&mut told, true) {
                     tracing::error!(%error, "no file descriptor is left: the store waits for one");
                 }
-                std::thread::sleep(SHORTAGE_PAUSE);
+                thread::sleep(SHORTAGE_PAUSE);
             }
             result => return result,
         }
@@ -123,6 +125,9 @@ pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io:
 
 /// The room that is left on the disk of `dir`, in bytes. Unlimited if the system does not say it.
 pub(crate) fn room(dir: &Path) -> u64 {
+    if let Some(program) = simulated() {
+        return program.room();
+    }
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
@@ -130,7 +135,8 @@ pub(crate) fn room(dir: &Path) -> u64 {
 /// inodes says that it has none.
 pub(crate) fn room_for_files(dir: &Path) -> u64 {
     const FILES: u64 = 8;
-    let lacks_inodes = rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < FILES);
+    let lacks_inodes = simulated().is_none()
+        && rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < FILES);
     if lacks_inodes { 0 } else { room(dir) }
 }
 

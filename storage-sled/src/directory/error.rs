@@ -123,7 +123,9 @@ impl OpenError {
     /// Why the segments of the log could not be opened.
     pub(crate) fn of_log(dir: &Path, error: LogError) -> Self {
         match error {
-            LogError::InUse { .. } => Self::InUse { dir: dir.to_owned(), process: std::process::id() },
+            LogError::InUse { .. } => {
+                Self::InUse { dir: dir.to_owned(), process: openraft_adapters::system::process_id() }
+            }
             LogError::Io { action, source } => Self::io(dir, action, source),
             LogError::Damaged(damage) => Self::damaged(dir, damage),
             error => Self::damaged(dir, error),
@@ -149,7 +151,7 @@ fn user(process: u32, dir: &Path) -> String {
         0 => {
             format!("another process, perhaps in another container (see {}),", dir.join(LOCK_FILE).display())
         }
-        own if own == std::process::id() => "a node in this very process".to_owned(),
+        own if own == openraft_adapters::system::process_id() => "a node in this very process".to_owned(),
         other => format!("another process ({other})"),
     }
 }

@@ -5,13 +5,15 @@
 //! name when it starts, and adds the name of its host for the operator. Only the lock itself counts; its text
 //! may be missing or damaged.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::TryLockError;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use openraft_log_store::system::{inherit_owner, private_file};
+use openraft_adapters::system::fs::{self, File, LockKind, Open};
+use openraft_adapters::system::{self, thread};
+use openraft_log_store::system::inherit_owner;
 
 use super::error::OpenError;
 use super::files;
@@ -34,10 +36,10 @@ impl Lock {
     /// any other process.
     pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
-        let opened = private_file().create(true).truncate(false).open(&path);
+        let opened = File::private(&path, Open::Any);
         let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock", e))?;
         inherit_owner(&path);
-        let text = acquire(dir, &file, File::try_lock)?.text();
+        let text = acquire(dir, &file, LockKind::Exclusive)?.text();
         // A full disk may not take the text. It is better to name nobody than the process before.
         let written = file.write_all(text.as_bytes()).map_or(0, |()| text.len() as u64);
         let _ = file.set_len(written);
@@ -50,7 +52,7 @@ impl Lock {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Self { changed: None, _file: None }),
             file => file.map_err(|e| OpenError::io(dir, "opening its lock", e))?,
         };
-        acquire(dir, &file, File::try_lock_shared)?;
+        acquire(dir, &file, LockKind::Shared)?;
         Ok(Self { changed: None, _file: Some(file) })
     }
 }
@@ -63,30 +65,26 @@ impl Drop for Lock {
     }
 }
 
-/// Locks `file` by `try_lock`, and returns the description of this process.
-fn acquire(
-    dir: &Path,
-    file: &File,
-    try_lock: fn(&File) -> Result<(), TryLockError>,
-) -> Result<Holder, OpenError> {
+/// Locks `file`, and returns the description of this process.
+fn acquire(dir: &Path, file: &File, kind: LockKind) -> Result<Holder, OpenError> {
     let own = Holder::this_process(dir)?;
     let mut tries = REOPEN_TRIES;
     loop {
-        match try_lock(file) {
+        match file.try_lock(kind) {
             Ok(()) => return Ok(own),
             Err(TryLockError::Error(e)) => return Err(OpenError::io(dir, "locking it", e)),
             Err(TryLockError::WouldBlock) => {}
         }
         // Readers leave the text of the last process that wrote.
-        let is_read = file.try_lock_shared().is_ok() && file.unlock().is_ok();
-        let text = if is_read { Vec::new() } else { fs::read(dir.join(LOCK_FILE)).unwrap_or_default() };
+        let is_read = file.try_lock(LockKind::Shared).is_ok() && file.unlock().is_ok();
+        let text = if is_read { Vec::new() } else { fs::read(&dir.join(LOCK_FILE)).unwrap_or_default() };
         let holder = Holder::parse(&text);
         // A cancelled read, or a completion that held the last handle, may still be running.
         if (holder.name != own.name && !is_read) || tries == 0 {
             return Err(holder.refuses(&own, dir));
         }
         tries -= 1;
-        std::thread::sleep(REOPEN_PAUSE);
+        thread::sleep(REOPEN_PAUSE);
     }
 }
 
@@ -104,6 +102,14 @@ impl Holder {
     fn this_process(dir: &Path) -> Result<Self, OpenError> {
         static DRAWN: OnceLock<u128> = OnceLock::new();
         let new = draw_id(dir)?;
+        if system::is_simulated() {
+            // A simulated machine runs one program at a time.
+            return Ok(Self {
+                process: system::process_id(),
+                name: "simulated".to_owned(),
+                host: String::new(),
+            });
+        }
         let name = format!("{:032x}", DRAWN.get_or_init(|| new));
         Ok(Self { process: std::process::id(), name, host: host() })
     }

@@ -10,11 +10,11 @@
 //! `state: recovering` means that the directory is being turned into a new cluster (`recovery`). No node
 //! starts on it then, neither of this release nor of an earlier one.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterId, ClusterVersion, StoreId};
+use openraft_adapters::system::fs;
 
 use super::disk::Disk;
 use super::error::OpenError;
@@ -129,7 +129,7 @@ impl MarkerError {
 impl Marker {
     /// The marker of `dir`; `None` if the directory holds no store, and one may be created in it.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
-        let text = match fs::read_to_string(dir.join(MARKER)) {
+        let text = match fs::read_to_string(&dir.join(MARKER)) {
             Ok(text) => text,
             Err(e) if e.kind() == ErrorKind::NotFound => return Self::none_in(dir),
             Err(e) => return Err(OpenError::io(dir, format!("reading {MARKER}"), e)),

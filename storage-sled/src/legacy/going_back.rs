@@ -10,6 +10,7 @@ use std::fmt;
 use std::path::Path;
 
 use openraft_adapters::engine::{ClusterVersion, LogIdOptionExt};
+use openraft_adapters::system::fs;
 use openraft_adapters::{
     EntryRange, GroupRecord, GroupStage, GroupStore, RaftTypeConfig, ReadError, StorageError,
 };
@@ -104,7 +105,7 @@ pub enum GoBackError {
 }
 
 fn marker_of(dir: &Path) -> Result<Marker, OpenError> {
-    let marker = if dir.exists() { Marker::read(dir)? } else { None };
+    let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
     marker.ok_or_else(|| OpenError::Missing { dir: dir.to_owned() })
 }
 

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{self, RecordError};
 use crate::db::format::{self, Damage};
 use crate::db::shared::Limits;
+use crate::db::tree::Tree;
 
 /// What a group's log holds besides its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +62,7 @@ pub(crate) enum OldLogError {
 }
 
 /// The heads of all groups.
-pub(crate) fn heads<C: RaftTypeConfig>(db: &sled::Db) -> Result<LiteMap<u64, Head<C>>, OldLogError> {
+pub(crate) fn heads<C: RaftTypeConfig>(db: &Tree) -> Result<LiteMap<u64, Head<C>>, OldLogError> {
     let mut heads = LiteMap::new();
     for item in db.scan_prefix(format::head_prefix()) {
         let (key, value) = item?;
@@ -76,13 +77,13 @@ pub(crate) fn heads<C: RaftTypeConfig>(db: &sled::Db) -> Result<LiteMap<u64, Hea
 }
 
 /// About how many bytes all logs have; 0 if they cannot be read.
-pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
+pub(crate) fn bytes<C: RaftTypeConfig>(db: &Tree) -> u64 {
     heads::<C>(db).map_or(0, |heads| heads.values().map(|head| head.log_bytes).fold(0, u64::saturating_add))
 }
 
 /// The entry `indexes.start`, and those of `indexes` that are in the same record.
 pub(crate) fn read<C: RaftTypeConfig>(
-    db: &sled::Db,
+    db: &Tree,
     group: u64,
     indexes: Range<u64>,
 ) -> Result<EntryRange<C>, OldLogError> {

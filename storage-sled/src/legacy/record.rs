@@ -11,6 +11,7 @@ use openraft_adapters::codec::CodecError;
 use openraft_adapters::{EntryBatch, EntryRange, RaftTypeConfig};
 
 use crate::db::format::{self, Damage};
+use crate::db::tree::Tree;
 
 const HEAD_BYTES: usize = 12;
 
@@ -62,7 +63,7 @@ pub(crate) fn encode(
 
 /// The first index of the record that contains the entry at `index`. If there is no such record, that of the
 /// last one before it.
-pub(crate) fn locate(db: &sled::Db, group: u64, index: u64) -> Result<Option<u64>, sled::Error> {
+pub(crate) fn locate(db: &Tree, group: u64, index: u64) -> Result<Option<u64>, sled::Error> {
     let keys = format::record_prefix(group)..=format::record(group, index, u64::MAX);
     match db.range(keys).next_back() {
         None => Ok(None),
@@ -71,11 +72,11 @@ pub(crate) fn locate(db: &sled::Db, group: u64, index: u64) -> Result<Option<u64
 }
 
 /// Finds a group that has records but is not in `groups`.
-pub(crate) fn group_beside<G>(db: &sled::Db, groups: &LiteMap<u64, G>) -> Result<Option<u64>, sled::Error> {
+pub(crate) fn group_beside<G>(db: &Tree, groups: &LiteMap<u64, G>) -> Result<Option<u64>, sled::Error> {
     let (mut from, end) = (format::record_prefix(0), format::record(u64::MAX, u64::MAX, u64::MAX));
     // Go directly from one group to the next, without reading their records.
-    while let Some(key) = db.range(from..=end.clone()).keys().next() {
-        let group = format::number(&key?, 0).unwrap_or(u64::MAX);
+    while let Some(found) = db.range(from..=end.clone()).next() {
+        let group = format::number(&found?.0, 0).unwrap_or(u64::MAX);
         if !groups.contains_key(&group) {
             return Ok(Some(group));
         }
@@ -86,7 +87,7 @@ pub(crate) fn group_beside<G>(db: &sled::Db, groups: &LiteMap<u64, G>) -> Result
 }
 
 /// Reads the record that begins with `first`.
-pub(crate) fn load(db: &sled::Db, group: u64, first: u64) -> Result<Record, RecordError> {
+pub(crate) fn load(db: &Tree, group: u64, first: u64) -> Result<Record, RecordError> {
     assemble(group, first, |key| db.get(key))
 }
 
@@ -152,9 +153,9 @@ mod tests {
         out
     }
 
-    fn stored(bytes: &[u8], count: u32, part_bytes: usize) -> (tempfile::TempDir, sled::Db) {
+    fn stored(bytes: &[u8], count: u32, part_bytes: usize) -> (tempfile::TempDir, Tree) {
         let dir = tempfile::tempdir().unwrap();
-        let db = sled::open(dir.path()).unwrap();
+        let db = Tree::Sled(sled::open(dir.path()).unwrap());
         for (key, value) in encode(1, 10, count, bytes, part_bytes) {
             db.insert(key, value).unwrap();
         }
@@ -165,14 +166,14 @@ mod tests {
     fn a_record_cut_over_parts_is_put_together_again() {
         let bytes = entries(&[1000]);
         let (_dir, db) = stored(&bytes, 1, 64);
-        assert_eq!(db.len(), 16);
+        assert_eq!(db.scan_prefix([]).count(), 16);
         assert_eq!(load(&db, 1, 10).unwrap().bytes, bytes);
     }
 
     #[test]
     fn a_missing_part_is_damage() {
         let (_dir, db) = stored(&entries(&[1000]), 1, 64);
-        db.remove(format::record(1, 10, 3)).unwrap();
+        db.apply_batch(vec![(format::record(1, 10, 3), None)]).unwrap();
         assert!(matches!(
             load(&db, 1, 10),
             Err(RecordError::Damaged { part: 3, damage: Damage::Missing, .. })

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
 
 use crate::db::format::{self, Damage};
+use crate::db::tree::Tree;
 use crate::directory::disk::Disk;
 use crate::directory::error::OpenError;
 use crate::snapshot::dir as snapshot_dir;
@@ -25,7 +26,7 @@ enum OldSnapshotError {
 }
 
 /// How many bytes the current snapshots have, as far as this can be read.
-pub(crate) fn bytes<C: RaftTypeConfig>(db: &sled::Db) -> u64 {
+pub(crate) fn bytes<C: RaftTypeConfig>(db: &Tree) -> u64 {
     let current = db.scan_prefix(format::snapshot_current_prefix()).map_while(Result::ok);
     let found = current.filter_map(|(key, value)| find::<C>(db, format::number(&key, 0)?, &key, &value).ok());
     found.map(|(_, manifest)| manifest.len).fold(0, u64::saturating_add)
@@ -37,7 +38,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     place: &Path,
-    db: &sled::Db,
+    db: &Tree,
 ) -> Result<(), OpenError> {
     let io = |error| move_failed(dir, error);
     // They are left by an upgrade that was cut short. An earlier release may have written to sled since.
@@ -65,7 +66,7 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
 
 /// Copies the `len` bytes of the snapshot `number` of `group` from their chunks into `file`.
 fn copy_content(
-    db: &sled::Db,
+    db: &Tree,
     dir: &Path,
     (group, number): (u64, u64),
     len: u64,
@@ -95,7 +96,7 @@ fn move_failed(dir: &Path, error: std::io::Error) -> OpenError {
 
 /// The number and the manifest of the current snapshot, as `key` and `value` name it.
 fn find<C: RaftTypeConfig>(
-    db: &sled::Db,
+    db: &Tree,
     group: u64,
     key: &[u8],
     value: &[u8],

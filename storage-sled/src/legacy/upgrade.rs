@@ -7,13 +7,14 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::mpsc;
 
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_adapters::{IoFlushed, RaftLogStorage, RaftTypeConfig, StorageError};
+use openraft_adapters::system::thread::block_on;
+use openraft_adapters::{IoFlushed, RaftLogStorage, RaftTypeConfig, StorageError, flushed};
 use openraft_log_store::{GroupLog, LogStore};
 
 use super::logs::{self, Head, OldLogError};
+use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
 use crate::segments::{create, remove};
 
@@ -25,7 +26,7 @@ const IN_FLIGHT_BYTES: u64 = 4 << 20;
 pub(crate) fn move_logs<C: RaftTypeConfig>(
     dir: &Path,
     place: &Path,
-    db: &sled::Db,
+    db: &Tree,
 ) -> Result<LogStore<C>, OpenError> {
     let heads = logs::heads::<C>(db).map_err(|e| OpenError::damaged(dir, e))?;
     let bytes: u64 = heads.values().map(|head| head.log_bytes).sum();
@@ -48,7 +49,7 @@ enum CopyError {
 
 /// Copies the log of one group. It is durable when this returns.
 fn copy<C: RaftTypeConfig>(
-    db: &sled::Db,
+    db: &Tree,
     group: u64,
     head: &Head<C>,
     log: &GroupLog<C>,
@@ -78,10 +79,5 @@ fn copy<C: RaftTypeConfig>(
 
 /// Submits a write and blocks until it is durable.
 fn wait(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError> {
-    let (tell, told) = mpsc::channel();
-    submit(IoFlushed::new(move |result| {
-        // The other end waits.
-        let _ = tell.send(result);
-    }));
-    told.recv().unwrap_or_else(|_| Err(StorageError::message("a write to the log", "it was never completed")))
+    block_on(flushed(submit))
 }

@@ -11,6 +11,7 @@ use crate::db::database::Database;
 use crate::db::evidence::{self, Latest};
 use crate::db::format::{self, Damage};
 use crate::db::tally::Tally;
+use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
 use crate::directory::names;
 use crate::snapshot::dir::FoundSnapshots;
@@ -33,7 +34,7 @@ pub(crate) fn of_whole_database(
 }
 
 /// Nothing is decoded: a value that is whole, but of other types or of a newer release, is not lost.
-fn read_essentials(db: &sled::Db) -> Result<(), String> {
+fn read_essentials(db: &Tree) -> Result<(), String> {
     let unreadable = |error: sled::Error| format!("its database: {error}");
     let check = |key: &[u8], value: &[u8]| match format::unseal(key, value) {
         Ok(_) | Err(Damage::Newer(_)) => Ok(()),
@@ -49,7 +50,7 @@ fn read_essentials(db: &sled::Db) -> Result<(), String> {
 }
 
 /// Compares the database of a directory that has evidence with it. Returns the evidence, or else the loss.
-pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, String>, OpenError> {
+pub(crate) fn of_database(dir: &Path, db: &Tree) -> Result<Result<Latest, String>, OpenError> {
     let latest = evidence::read(dir).map_err(|e| OpenError::io(dir, "reading its evidence", e))?;
     Ok(match latest {
         Some(latest) => Tally::loss(db, latest.batches).map_or(Ok(latest), Err),
@@ -63,7 +64,7 @@ pub(crate) fn of_database(dir: &Path, db: &sled::Db) -> Result<Result<Latest, St
 /// A program may also use logs without any records. Then this node has the directory's store id in every
 /// group, whereas a replica with a record has a store id of its own.
 pub(crate) fn of_records<C: RaftTypeConfig>(
-    db: &sled::Db,
+    db: &Tree,
     logs: &LogStore<C>,
     snapshots: &FoundSnapshots<C>,
     me: ReplicaOf<C>,

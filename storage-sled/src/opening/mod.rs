@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft_adapters::engine::{Replica, StoreId};
+use openraft_adapters::system::fs;
 use openraft_adapters::{Identity, RaftTypeConfig};
 
 use crate::db::old_data;
@@ -156,7 +157,7 @@ fn lock_for_node(
     options: SledOptions<String>,
 ) -> Result<(Opening, Option<StoreId>), OpenError> {
     check(&options)?;
-    if !dir.exists() {
+    if !fs::exists(dir) {
         if !options.create_if_missing {
             return Err(OpenError::Missing { dir: dir.to_owned() });
         }
@@ -180,7 +181,7 @@ fn lock_for_node(
 /// Locks the directory of any node, which must have a store.
 fn lock_existing(dir: &Path, opener: Opener) -> Result<Opening, OpenError> {
     let exists = || -> Result<Option<Marker>, OpenError> {
-        let marker = if dir.exists() { Marker::read(dir)? } else { None };
+        let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
         Ok(marker.filter(|marker| marker.stage != Stage::Creating))
     };
     let missing = || OpenError::Missing { dir: dir.to_owned() };

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde::de::value::{Error, U64Deserializer};
 
 use crate::db::format;
+use crate::db::tree::Tree;
 use crate::directory::disk::Disk;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{EVIDENCE, Marker, Stage};
@@ -78,7 +79,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
 
     /// Records the groups that were being removed in the empty `db`, so that their old snapshots do not come
     /// back as their state.
-    pub(crate) fn record_removed(&self, dir: &Path, db: &sled::Db) -> Result<(), OpenError> {
+    pub(crate) fn record_removed(&self, dir: &Path, db: &Tree) -> Result<(), OpenError> {
         let record =
             GroupRecord::<C::Node> { store_id: StoreId(0), group_id: None, stage: GroupStage::Removed };
         for key in self.removed.iter().map(|group| format::group(*group)) {

@@ -13,10 +13,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use openraft_adapters::system::thread::SlowMutex;
 use openraft_adapters::{Identity, RaftTypeConfig};
 use openraft_log_store::LogStore;
 use parking_lot::Mutex;
-use tempfile::TempDir;
 
 use super::losses;
 use super::opener::Opener;
@@ -27,6 +27,7 @@ use crate::db::evidence;
 use crate::db::shared::{Frozen, Limits, SharedStore};
 use crate::directory::disk::{self, Disk};
 use crate::directory::error::OpenError;
+use crate::directory::files::Temporary;
 use crate::directory::lock::Lock;
 use crate::directory::marker::{EVIDENCE, Marker, SEGMENTS, SNAPSHOT_FILES, Stage};
 use crate::directory::{aside, files, names};
@@ -100,7 +101,7 @@ impl Opening {
         self,
         db: Database,
         frozen: Option<Frozen>,
-        temporary: Option<TempDir>,
+        temporary: Option<Temporary>,
     ) -> Arc<SharedStore> {
         let Self { dir, disk, lock, marker, .. } = self;
         Arc::new(SharedStore {
@@ -110,7 +111,7 @@ impl Opening {
             queue: Default::default(),
             counters: Default::default(),
             frozen,
-            marker: Mutex::new(marker),
+            marker: SlowMutex::new(marker),
             database: Mutex::new(Arc::new(db)),
             _temporary: temporary,
             _lock: lock,
@@ -239,19 +240,19 @@ impl Opening {
         &'a self,
         db: &Database,
         frozen: Option<Frozen>,
-        temporary: &'a mut Option<TempDir>,
+        temporary: &'a mut Option<Temporary>,
     ) -> Result<&'a Path, OpenError> {
         if frozen.is_some() && temporary.is_none() {
             *temporary = Some(files::temporary(&self.dir, self.room_for_upgrade::<C>(db))?);
         }
-        Ok(temporary.as_ref().map_or(self.dir.as_path(), TempDir::path))
+        Ok(temporary.as_ref().map_or(self.dir.as_path(), Temporary::path))
     }
 
     fn open_logs<C: RaftTypeConfig>(
         &self,
         db: &Database,
         frozen: Option<Frozen>,
-        temporary: &mut Option<TempDir>,
+        temporary: &mut Option<Temporary>,
         found: &mut Vec<String>,
     ) -> Result<LogStore<C>, OpenError> {
         let (dir, format) = (self.dir.as_path(), self.marker.format);
@@ -281,7 +282,7 @@ impl Opening {
         &self,
         db: &Database,
         frozen: Option<Frozen>,
-        temporary: &mut Option<TempDir>,
+        temporary: &mut Option<Temporary>,
     ) -> Result<FoundSnapshots<C>, OpenError> {
         let dir = self.dir.as_path();
         let mut place = dir;

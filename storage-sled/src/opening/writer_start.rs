@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::thread::Thread;
 
 use super::opener::Opener;
 use crate::db::database::{self, Database, Sizes};
@@ -32,7 +33,7 @@ pub(super) struct WriterStart {
 impl WriterStart {
     /// Starts the writer's thread. Unless the store is frozen or waits for room, the opening is durable when
     /// this returns.
-    pub(super) fn spawn(self) -> Result<std::thread::JoinHandle<()>, OpenError> {
+    pub(super) fn spawn(self) -> Result<Thread, OpenError> {
         let (shared, dir) = (self.shared.clone(), self.shared.dir.clone());
         let is_copy = shared.db().is_copy();
         let run: Box<dyn FnOnce() + Send> = match shared.frozen {
@@ -46,8 +47,7 @@ impl WriterStart {
                 Box::new(move || writer.run())
             }
         };
-        let thread = std::thread::Builder::new().name("sled-writer".to_owned()).spawn(run);
-        thread.map_err(|e| OpenError::io(&dir, "starting a thread", e))
+        Thread::start("sled-writer", run).map_err(|e| OpenError::io(&dir, "starting a thread", e))
     }
 
     fn write_when_there_is_room(self) -> Result<Writer, StorageError> {

@@ -4,14 +4,13 @@
 //! A group usually has one complete snapshot. After a crash there may be two, and the one that covers more
 //! counts.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use litemap::LiteMap;
 use openraft_adapters::RaftTypeConfig;
-use openraft_log_store::system::sync_dir;
+use openraft_adapters::system::fs::{self, File, sync_dir};
 
 use super::file::SnapshotFile;
 use crate::directory::disk::Disk;
@@ -44,7 +43,7 @@ pub(crate) fn path(store: &Path, group: u64, number: u64) -> PathBuf {
 
 /// Removes the directory with all snapshots.
 pub(crate) fn remove(store: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir(store)) {
+    match fs::remove_dir_all(&dir(store)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| sync_dir(store)),
     }

@@ -7,15 +7,14 @@
 //! | manifest | the description and the length of the snapshot, in postcard |
 //! | foot | 16 bytes: the length of the manifest, its CRC-32, and `raftsnap` |
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
-use std::{io, mem, thread};
+use std::{io, mem};
 
+use openraft_adapters::system::fs::File;
+use openraft_adapters::system::thread::{self, SlowMutex};
+use openraft_adapters::system::timed;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
-use openraft_log_store::system::read_at;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::db::format::{self, Damage};
@@ -223,10 +222,10 @@ impl FileWriter {
         self.encoder.out.clear();
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
-            let begun = Instant::now();
-            self.file.sync_data()?;
+            let (synced, took) = timed(|| self.file.sync_data());
+            synced?;
             // The log gets the disk for as long as this had it.
-            thread::sleep(begun.elapsed());
+            thread::sleep(took);
         }
         Ok(())
     }
@@ -241,7 +240,7 @@ impl FileWriter {
         self.file.sync_all()?;
         self.finished = true;
         let (disk, path) = (self.disk.clone(), mem::take(&mut self.path));
-        Ok(SnapshotFile { manifest, disk, path, installed: Mutex::new(false) })
+        Ok(SnapshotFile { manifest, disk, path, installed: SlowMutex::new(false) })
     }
 }
 
@@ -260,14 +259,14 @@ pub(crate) struct SnapshotFile<C: RaftTypeConfig> {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Whether the file has its final name. Locked while it is renamed and while it is opened.
-    installed: Mutex<bool>,
+    installed: SlowMutex<bool>,
 }
 
 impl<C: RaftTypeConfig> SnapshotFile<C> {
     /// Reads the manifest of the installed snapshot `path`.
     pub(crate) fn read(disk: Arc<dyn Disk>, file: &File, path: PathBuf) -> Result<Self, FileError> {
-        let manifest = manifest(file.metadata()?.len(), &|bytes, at| read_at(file, bytes, at))?;
-        Ok(Self { manifest, disk, path, installed: Mutex::new(true) })
+        let manifest = manifest(file.len()?, &|bytes, at| file.read_at(bytes, at))?;
+        Ok(Self { manifest, disk, path, installed: SlowMutex::new(true) })
     }
 
     pub(crate) fn path(&self) -> &Path {

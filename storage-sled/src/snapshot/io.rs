@@ -1,6 +1,5 @@
 //! Writes snapshots to files, and reads them from any offset, on tokio's blocking threads.
 
-use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -8,8 +7,10 @@ use std::{io, mem};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use openraft_adapters::system::fs::File;
+use openraft_adapters::system::thread::{self, in_background};
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf, SnapshotSource, StorageError};
-use openraft_log_store::system::{in_background, is_shortage, read_at};
+use openraft_log_store::system::is_shortage;
 
 use super::dir as snapshot_dir;
 use super::file::{self, FileWriter, WRITE_BYTES};
@@ -51,7 +52,7 @@ fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<Fi
                 if !mem::replace(&mut told, true) {
                     tracing::error!(path = %path.display(), %error, "the disk takes no new file: a snapshot waits for it");
                 }
-                std::thread::sleep(SHORTAGE_PAUSE);
+                thread::sleep(SHORTAGE_PAUSE);
             }
             created => return created,
         }
@@ -209,7 +210,7 @@ fn read_content(
             opened.get_or_init(|| file)
         }
     };
-    file::content(len, range.start, range.end, &|bytes, at| read_at(file, bytes, at))
+    file::content(len, range.start, range.end, &|bytes, at| file.read_at(bytes, at))
         .map(Bytes::from)
         .map_err(|(chunk, error)| failed(format!("chunk {chunk} of the snapshot {path}"), &error))
 }

@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dir as snapshot_dir;
 use litemap::LiteMap;
+use openraft_adapters::system::thread::SlowMutex;
 use openraft_adapters::{
     RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
 };
@@ -52,13 +53,13 @@ struct SnapshotsState<C: RaftTypeConfig> {
 struct Group<C: RaftTypeConfig> {
     state: Mutex<SnapshotsState<C>>,
     /// Locked while the current snapshot is replaced, which takes as long as the disk needs.
-    replacing: Mutex<()>,
+    replacing: SlowMutex<()>,
 }
 
 impl<C: RaftTypeConfig> Group<C> {
     fn new(current: Option<Arc<StoredSnapshot<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
         let state = Mutex::new(SnapshotsState { current, received: None, next_number, found_lost });
-        Arc::new(Self { state, replacing: Mutex::new(()) })
+        Arc::new(Self { state, replacing: SlowMutex::new(()) })
     }
 }
 

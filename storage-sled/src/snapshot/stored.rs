@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use openraft_adapters::system::thread::in_background;
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf};
-use openraft_log_store::system::in_background;
 
 use super::file::SnapshotFile;
 use crate::handle::Handle;

@@ -43,7 +43,7 @@ fn snapshot_in(dir: &Path) -> u8 {
     let Some(found) = snapshots.found.get(&1) else { return 0 };
     let snapshot = found.current.as_ref().unwrap();
     let (file, len) = (snapshot.open().unwrap(), snapshot.manifest.len);
-    let read = |bytes: &mut [u8], at| openraft_log_store::system::read_at(&file, bytes, at);
+    let read = |bytes: &mut [u8], at| file.read_at(bytes, at);
     let content = snapshot::file::content(len, 0, len, &read).unwrap();
     assert_eq!(snapshot.manifest.meta, meta(content[0]));
     content[0]

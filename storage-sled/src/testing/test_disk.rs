@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -156,7 +157,7 @@ pub(crate) fn after_each_cut(before: &Path, steps: &[Step], mut check: impl FnMu
                     // A file that has no name cannot be seen.
                     let Some(file) = files.get_mut(file) else { continue };
                     let torn: Vec<u8> = bytes.iter().take(1).map(|byte| !byte).collect();
-                    file.write_at(if whole { bytes } else { &torn }, *at).unwrap();
+                    file.write_all_at(if whole { bytes } else { &torn }, *at).unwrap();
                 }
                 // These two do nothing if the step that has made the name was lost.
                 (Step::Rename(from, to), true) => drop(fs::rename(dir.join(from), dir.join(to))),

@@ -62,7 +62,7 @@ const MULTI: &str = "openraft-multi";
 const GROUPS: &[&str] =
     &["multi-raft/", "openraft-core/src/host/tickets.rs", "openraft-core/src/core/campaign.rs"];
 
-/// The adapters that are shipped, which are not simulated.
+/// The adapters that are shipped.
 const LOG: &str = "openraft-log-store";
 const SLED: &str = "openraft-storage-sled";
 const HTTP: &str = "openraft-network-http";
@@ -172,7 +172,7 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "log-store",
         what: "tests of `log-store`: power failures, damaged files, the real syncs, the conformance suite, changed input for its decoders",
-        runs: &["log-store/"],
+        runs: &["log-store/", "adapters/src/system/"],
         programs: &[
             unit(LOG, &[]),
             test(LOG, "system_calls", &[]),

@@ -42,7 +42,7 @@ fn write_cas(file: &std::path::Path, cas: &[&Ca]) {
 async fn connect(server: &Tls, client: &Tls) -> (Connection, Connection) {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let accepting = async { server.accept(listener.accept().await.unwrap().0).await.unwrap() };
+    let accepting = async { server.accept(listener.accept().await.unwrap().0.into()).await.unwrap() };
     let dialer = Dialer::new(Some(client.clone()), LONG);
     let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));
     (accepted, dialed.unwrap())
@@ -163,7 +163,7 @@ async fn a_handshake_that_began_before_the_removal_of_its_ca_gives_no_connection
         stream.readable().await.unwrap();
         write_cas(&node.loaded.files.ca, &[&new]);
         assert_eq!(node.reload(), Ok(true));
-        of_old.accept(stream).await.unwrap()
+        of_old.accept(stream.into()).await.unwrap()
     };
     let dialer = Dialer::new(Some(node.clone()), LONG);
     let (accepted, dialed) = tokio::join!(accepting, dialer.dial(&address));

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{Env, Identity};
 use openraft_engine::{ChangeRefused, ClusterVersion};
 use tokio::sync::watch;
@@ -192,7 +193,7 @@ impl Versions {
     /// Makes the record durable, or removes it.
     async fn store(&self, record: Option<VersionRecord>) {
         let Some(dir) = self.dir.clone() else { return };
-        let stored = tokio::task::spawn_blocking(move || match record {
+        let stored = spawn_blocking(move || match record {
             Some(record) => record.write(&dir),
             None => VersionRecord::remove(&dir),
         });

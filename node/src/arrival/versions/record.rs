@@ -1,11 +1,11 @@
 //! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is
 //! removed when the cluster has that version.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use openraft_adapters::Identity;
+use openraft_adapters::system::fs::{self, File};
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
@@ -48,14 +48,14 @@ impl VersionRecord {
         let mut file = File::create(dir.join(FILE))?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
-        File::open(dir)?.sync_all()
+        fs::sync_dir(dir)
     }
 
     /// Removes the record in `dir`, if there is one.
     pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-        match fs::remove_file(dir.join(FILE)) {
+        match fs::remove_file(&dir.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| File::open(dir)?.sync_all()),
+            removed => removed.and_then(|()| fs::sync_dir(dir)),
         }
     }
 }
@@ -84,9 +84,9 @@ mod tests {
             !of(StoreId(1), Some(cluster_id)) && !of(store_id, Some(ClusterId(1))) && !of(store_id, None)
         );
 
-        let whole = fs::read(dir.path().join(FILE)).unwrap();
+        let whole = std::fs::read(dir.path().join(FILE)).unwrap();
         for length in 0..whole.len() {
-            fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
+            std::fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
             assert_eq!(VersionRecord::read(dir.path()), None, "cut to {length} bytes");
         }
         for _ in 0..2 {

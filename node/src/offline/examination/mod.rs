@@ -6,6 +6,7 @@ pub(crate) mod reading;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{GroupStore, Identity, IdentityStore, StorageError};
 use openraft_storage_sled::{OpenError, SledStore};
 use serde::Serialize;
@@ -128,6 +129,6 @@ pub(crate) async fn open(
     how: fn(&Path) -> Result<Store, OpenError>,
 ) -> Result<Result<Store, OpenError>, StorageError> {
     let path = dir.to_owned();
-    let opened = tokio::task::spawn_blocking(move || how(&path)).await;
+    let opened = spawn_blocking(move || how(&path)).await;
     opened.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))
 }

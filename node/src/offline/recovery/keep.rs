@@ -1,11 +1,11 @@
 //! Keeps a copy of a damaged directory inside it, before a recovery changes it. The copy opens as a store.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::fs::{self, Entry, File, Open};
+use openraft_adapters::system::thread::spawn_blocking;
 
 use crate::app::pipe::CHUNK_BYTES;
 use crate::offline::files::{create_dir, give_to_owner, remove, sync_dir};
@@ -18,7 +18,7 @@ const BLOCK_BYTES: usize = 4096;
 /// A name for a copy in `dir` that no earlier one has.
 pub(super) fn free_place(dir: &Path) -> PathBuf {
     let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}before-recovery-{number}")));
-    places.find(|place| !place.exists()).expect("no directory has so many entries")
+    places.find(|place| !fs::exists(place)).expect("no directory has so many entries")
 }
 
 /// Copies `dir` to `place`, which appears when the copy is complete and durable. Earlier copies are left out.
@@ -34,26 +34,27 @@ pub(super) async fn copy(dir: &Path, place: &Path) -> Result<(), StorageError> {
         let copied = copy_dir(&dir, &partial).and_then(|()| fs::rename(&partial, &place));
         copied.and_then(|()| sync_dir(&dir)).inspect_err(|_| drop(remove(&partial)))
     };
-    let copied = tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+    let copied = spawn_blocking(work).await.unwrap_or_else(|panic| Err(io::Error::other(panic)));
     copied.map_err(|error| StorageError::new(action, &error))
 }
 
 fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     create_dir(to, 0o700)?;
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name();
-        let (source, copy) = (from.join(&name), to.join(&name));
+    for source in fs::list(from)? {
+        let name = source.file_name().unwrap_or_default();
+        let copy = to.join(name);
         if name == "lost+found" || name.to_string_lossy().starts_with(SET_ASIDE) {
             continue;
         }
         // Links are followed: the log may be on a disk of its own.
-        if source.is_dir() {
+        let found = fs::entry(&source);
+        if let Ok(Entry::Dir) = found {
             copy_dir(&source, &copy)?;
-        } else if source.is_file() {
-            let mut output = File::options().write(true).create_new(true).mode(0o600).open(&copy)?;
+        } else if let Ok(Entry::File(_)) = found {
+            let mut output = File::private(&copy, Open::New)?;
             let input = File::open(&source)?;
-            let read = |bytes: &mut [u8], at| input.read_exact_at(bytes, at);
-            let blocks = copy_content(read, input.metadata()?.len(), &mut output)?;
+            let read = |bytes: &mut [u8], at| input.read_at(bytes, at);
+            let blocks = copy_content(read, input.len()?, &mut output)?;
             if blocks > 0 {
                 tracing::warn!(file = %source.display(), blocks, "the copy has zeros for blocks that cannot be read");
             }

@@ -1,0 +1,395 @@
+//! Files and directories. The calls do what those of `std::fs` with the same names do, and block.
+#![allow(clippy::missing_errors_doc)]
+
+use std::fmt::Debug;
+use std::fs::TryLockError;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use super::simulated;
+
+/// The disk of a simulated program.
+#[allow(missing_docs)] // The functions of this module have the same names.
+pub trait SimulatedFiles: Send + Sync + 'static {
+    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn SimulatedFile>>;
+    fn entry(&self, path: &Path) -> io::Result<Entry>;
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+    fn create_dir(&self, dir: &Path) -> io::Result<()>;
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file, or an empty directory.
+    fn remove(&self, path: &Path) -> io::Result<()>;
+    /// How many more bytes the disk takes.
+    fn room(&self) -> u64;
+}
+
+/// An open file or directory of a simulated disk.
+#[allow(missing_docs, clippy::len_without_is_empty)] // `File` has the same names.
+pub trait SimulatedFile: Debug + Send + Sync {
+    fn len(&self) -> io::Result<u64>;
+    /// Reads up to the end of `bytes` or of the file, and returns the number of bytes.
+    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
+    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+    fn set_len(&self, len: u64) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+    /// Drops the unchanged blocks from the page cache.
+    fn drop_cached(&self);
+    /// Takes a lock, or with `None` releases it. Returns `false` if another holder prevents it.
+    fn lock(&self, lock: Option<LockKind>) -> bool;
+}
+
+/// Who else may lock a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockKind {
+    /// Nobody.
+    Exclusive,
+    /// Others who share it.
+    Shared,
+}
+
+/// How a file is opened. All but `Read` allow reads and writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Open {
+    /// It must exist, and is only read. It may be a directory.
+    Read,
+    /// It must exist.
+    Existing,
+    /// It must not exist.
+    New,
+    /// It is created if it is missing.
+    Any,
+    /// It is created if it is missing, and emptied if not.
+    Emptied,
+}
+
+/// What a path names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// A file of this many bytes.
+    File(u64),
+    /// A directory.
+    Dir,
+    /// A pipe, a device, a link or the like.
+    Other,
+}
+
+/// An open file.
+#[derive(Debug)]
+pub struct File(Opened);
+
+#[derive(Debug)]
+enum Opened {
+    Real(std::fs::File),
+    /// With the position of the next call of [`Read`] or [`Write`].
+    Simulated(Box<dyn SimulatedFile>, u64),
+}
+
+impl From<std::fs::File> for File {
+    fn from(file: std::fs::File) -> Self {
+        Self(Opened::Real(file))
+    }
+}
+
+#[allow(clippy::len_without_is_empty)]
+impl File {
+    /// Opens a file or a directory for reading.
+    pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::private(path.as_ref(), Open::Read)
+    }
+
+    /// Creates an empty file with the usual mode, or empties the one that is there.
+    pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
+        Self::with_mode(path.as_ref(), Open::Emptied, 0o666)
+    }
+
+    /// Opens a file that holds the data of every client. If it is created, only its owner may open it from
+    /// the first moment on. On systems other than Unix, the rules of the directory apply.
+    pub fn private(path: &Path, how: Open) -> io::Result<Self> {
+        Self::with_mode(path, how, 0o600)
+    }
+
+    #[cfg_attr(not(unix), allow(unused_variables))]
+    fn with_mode(path: &Path, how: Open, mode: u32) -> io::Result<Self> {
+        if let Some(program) = simulated() {
+            return Ok(Self(Opened::Simulated(program.open(path, how)?, 0)));
+        }
+        let mut options = std::fs::OpenOptions::new();
+        options.read(true).write(how != Open::Read).create_new(how == Open::New);
+        options.create(matches!(how, Open::Any | Open::Emptied)).truncate(how == Open::Emptied);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+        options.open(path).map(Self::from)
+    }
+
+    /// The file of the system, for calls that a simulated disk does not have.
+    pub fn real(&self) -> Option<&std::fs::File> {
+        match &self.0 {
+            Opened::Real(file) => Some(file),
+            Opened::Simulated(..) => None,
+        }
+    }
+
+    /// The file of a simulated disk.
+    pub fn simulated(&self) -> Option<&dyn SimulatedFile> {
+        match &self.0 {
+            Opened::Real(_) => None,
+            Opened::Simulated(file, _) => Some(&**file),
+        }
+    }
+
+    /// The length in bytes.
+    pub fn len(&self) -> io::Result<u64> {
+        match &self.0 {
+            Opened::Real(file) => Ok(file.metadata()?.len()),
+            Opened::Simulated(file, _) => file.len(),
+        }
+    }
+
+    /// Cuts the file, or extends it with zeros.
+    pub fn set_len(&self, len: u64) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => file.set_len(len),
+            Opened::Simulated(file, _) => file.set_len(len),
+        }
+    }
+
+    /// Fills `bytes` with what the file holds from position `at` on. It fails if the file ends before.
+    pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => read_exact_at(file, bytes, at),
+            Opened::Simulated(file, _) if file.read_at(bytes, at)? == bytes.len() => Ok(()),
+            Opened::Simulated(..) => Err(io::ErrorKind::UnexpectedEof.into()),
+        }
+    }
+
+    /// Writes all `bytes` at position `at`.
+    pub fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => write_all_at(file, bytes, at),
+            Opened::Simulated(file, _) => file.write_at(bytes, at),
+        }
+    }
+
+    /// Makes content and length durable.
+    pub fn sync_data(&self) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => file.sync_data(),
+            Opened::Simulated(file, _) => file.sync(),
+        }
+    }
+
+    /// Makes mode and owner durable, too. For a directory, it makes the names in it durable.
+    pub fn sync_all(&self) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => file.sync_all(),
+            Opened::Simulated(file, _) => file.sync(),
+        }
+    }
+
+    /// Locks the file until it is closed, and does not wait.
+    pub fn try_lock(&self, kind: LockKind) -> Result<(), TryLockError> {
+        match (&self.0, kind) {
+            (Opened::Real(file), LockKind::Exclusive) => file.try_lock(),
+            (Opened::Real(file), LockKind::Shared) => file.try_lock_shared(),
+            (Opened::Simulated(file, _), _) => {
+                file.lock(Some(kind)).then_some(()).ok_or(TryLockError::WouldBlock)
+            }
+        }
+    }
+
+    /// Releases the lock.
+    pub fn unlock(&self) -> io::Result<()> {
+        match &self.0 {
+            Opened::Real(file) => file.unlock(),
+            Opened::Simulated(file, _) => {
+                file.lock(None);
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Read for File {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match &mut self.0 {
+            Opened::Real(file) => file.read(bytes),
+            Opened::Simulated(file, at) => file.read_at(bytes, *at).inspect(|read| *at += *read as u64),
+        }
+    }
+}
+
+impl Write for File {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.0 {
+            Opened::Real(file) => file.write(bytes),
+            Opened::Simulated(file, at) => {
+                file.write_at(bytes, *at)?;
+                *at += bytes.len() as u64;
+                Ok(bytes.len())
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(unix)]
+fn read_exact_at(file: &std::fs::File, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::read_exact_at(file, bytes, at)
+}
+
+#[cfg(unix)]
+fn write_all_at(file: &std::fs::File, bytes: &[u8], at: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::write_all_at(file, bytes, at)
+}
+
+#[cfg(windows)]
+fn read_exact_at(file: &std::fs::File, mut bytes: &mut [u8], mut at: u64) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match std::os::windows::fs::FileExt::seek_read(file, bytes, at)? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            read => (bytes, at) = (&mut bytes[read..], at + read as u64),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(windows)]
+fn write_all_at(file: &std::fs::File, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let written = std::os::windows::fs::FileExt::seek_write(file, bytes, at)?;
+        (bytes, at) = (&bytes[written..], at + written as u64);
+    }
+    Ok(())
+}
+
+fn entry_of(found: &std::fs::Metadata) -> Entry {
+    match (found.is_file(), found.is_dir()) {
+        (true, _) => Entry::File(found.len()),
+        (_, true) => Entry::Dir,
+        _ => Entry::Other,
+    }
+}
+
+/// What `path` names. Links are followed.
+pub fn entry(path: &Path) -> io::Result<Entry> {
+    match simulated() {
+        Some(program) => program.entry(path),
+        None => Ok(entry_of(&std::fs::metadata(path)?)),
+    }
+}
+
+/// What `path` names. A link is [`Entry::Other`].
+pub fn own_entry(path: &Path) -> io::Result<Entry> {
+    match simulated() {
+        Some(program) => program.entry(path),
+        None => Ok(entry_of(&std::fs::symlink_metadata(path)?)),
+    }
+}
+
+/// Whether `path` names anything that can be seen.
+pub fn exists(path: &Path) -> bool {
+    entry(path).is_ok()
+}
+
+/// The paths of what is in `dir`, in the order of their names.
+pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    if let Some(program) = simulated() {
+        return program.list(dir);
+    }
+    let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// The whole content of a file.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The whole content of a file of text.
+pub fn read_to_string(path: &Path) -> io::Result<String> {
+    io::read_to_string(File::open(path)?)
+}
+
+/// Copies the bytes of a file into a new one with the usual mode.
+pub fn copy_content(from: &Path, to: &Path) -> io::Result<()> {
+    match (File::open(from)?, File::create(to)?) {
+        // The kernel does this one.
+        (File(Opened::Real(mut from)), File(Opened::Real(mut to))) => io::copy(&mut from, &mut to),
+        (mut from, mut to) => io::copy(&mut from, &mut to),
+    }
+    .map(drop)
+}
+
+/// The path without links, from the root.
+pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
+    if super::is_simulated() { Ok(Path::new("/").join(path)) } else { path.canonicalize() }
+}
+
+/// Creates a directory with this mode, on systems that have modes.
+pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
+    match simulated() {
+        Some(program) => program.create_dir(dir),
+        None => dir_builder(mode).create(dir),
+    }
+}
+
+/// Creates a directory and its parents with this mode, as far as they are missing.
+pub fn create_dir_all(dir: &Path, mode: u32) -> io::Result<()> {
+    let Some(program) = simulated() else { return dir_builder(mode).recursive(true).create(dir) };
+    let is_missing = |path: &&Path| program.entry(path).ok() != Some(Entry::Dir);
+    let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
+    missing.into_iter().rev().try_for_each(|path| program.create_dir(path))
+}
+
+#[cfg_attr(not(unix), allow(unused_variables, unused_mut))]
+fn dir_builder(mode: u32) -> std::fs::DirBuilder {
+    let mut builder = std::fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, mode);
+    builder
+}
+
+/// Renames a file or a directory, atomically.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    match simulated() {
+        Some(program) => program.rename(from, to),
+        None => std::fs::rename(from, to),
+    }
+}
+
+/// Removes a file.
+pub fn remove_file(path: &Path) -> io::Result<()> {
+    match simulated() {
+        Some(program) => program.remove(path),
+        None => std::fs::remove_file(path),
+    }
+}
+
+/// Removes an empty directory.
+pub fn remove_dir(dir: &Path) -> io::Result<()> {
+    match simulated() {
+        Some(program) => program.remove(dir),
+        None => std::fs::remove_dir(dir),
+    }
+}
+
+/// Removes a directory with all that is in it.
+pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
+    let Some(program) = simulated() else { return std::fs::remove_dir_all(dir) };
+    for path in program.list(dir)? {
+        if program.entry(&path)? == Entry::Dir { remove_dir_all(&path) } else { program.remove(&path) }?;
+    }
+    program.remove(dir)
+}
+
+/// Makes creations, renames and removals in `dir` durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    // Only Unix can open a directory to sync it.
+    if cfg!(unix) || super::is_simulated() { File::open(dir)?.sync_all() } else { Ok(()) }
+}

@@ -1,0 +1,124 @@
+//! What the shipped parts need of the operating system: files, threads, sockets and random numbers. Not a
+//! public interface.
+//!
+//! Each call goes to the real system, unless its caller belongs to a [`Simulated`] program. So the simulator
+//! runs the same code as a server, down to the bytes of a file. The program is that of the calling task or
+//! thread, like tokio's runtime: functions such as `Examination::read(dir)` have no argument that could carry
+//! it. Without the feature `testing` there is none, and the compiler removes every test for it.
+
+pub mod fs;
+pub mod net;
+pub mod thread;
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::runtime::{Env, TaskHandle};
+
+const MAY_BE_SIMULATED: bool = cfg!(feature = "testing");
+
+/// The operating system, as one simulated program sees it.
+pub trait Simulated: fs::SimulatedFiles + net::SimulatedNetwork + thread::SimulatedThreads {
+    /// Its clock and its tasks.
+    fn env(&self) -> Env;
+
+    /// Draws bytes from the seed.
+    fn fill_random(&self, bytes: &mut [u8]);
+
+    /// By how much it divides sizes, see [`scaled`].
+    fn scale(&self) -> u64;
+}
+
+thread_local! {
+    static PROGRAM: RefCell<Option<Arc<dyn Simulated>>> = const { RefCell::new(None) };
+}
+
+/// The simulated program to which the caller belongs.
+#[inline]
+pub fn simulated() -> Option<Arc<dyn Simulated>> {
+    // A thread that ends may drop a file after its thread-local values.
+    if MAY_BE_SIMULATED { PROGRAM.try_with(|program| program.borrow().clone()).ok()? } else { None }
+}
+
+/// Whether the caller belongs to a simulated program.
+#[inline]
+pub fn is_simulated() -> bool {
+    simulated().is_some()
+}
+
+/// Runs `work` as a part of `program`.
+#[cfg(feature = "testing")]
+pub(crate) fn within<T>(program: Arc<dyn Simulated>, work: impl FnOnce() -> T) -> T {
+    struct Leave(Option<Arc<dyn Simulated>>);
+    impl Drop for Leave {
+        fn drop(&mut self) {
+            drop(PROGRAM.replace(self.0.take()));
+        }
+    }
+    let _leave = Leave(PROGRAM.replace(Some(program)));
+    work()
+}
+
+/// Prepares `task` for tokio's `spawn`. In a simulation, it then pauses and dies with the caller's program.
+pub fn adopt(task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    struct AbortOnDrop(TaskHandle);
+    impl Drop for AbortOnDrop {
+        fn drop(&mut self) {
+            self.0.abort();
+        }
+    }
+    let Some(program) = simulated() else { return task };
+    let (running, ended) = oneshot::channel::<()>();
+    let adopted = AbortOnDrop(program.env().spawn("adopted", async move {
+        task.await;
+        drop(running);
+    }));
+    Box::pin(async move {
+        let _adopted = adopted;
+        // Nothing is ever sent.
+        let _ = ended.await;
+    })
+}
+
+/// Random bytes, good enough for ids.
+///
+/// # Errors
+/// If the system has none.
+pub fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
+    let mut bytes = [0; BYTES];
+    match simulated() {
+        Some(program) => program.fill_random(&mut bytes),
+        None => getrandom::fill(&mut bytes).map_err(io::Error::other)?,
+    }
+    Ok(bytes)
+}
+
+/// The number of this process. Every simulated program has the number 1.
+pub fn process_id() -> u32 {
+    if is_simulated() { 1 } else { std::process::id() }
+}
+
+/// `bytes`, or a part of them in a simulation, so that a short run reaches a limit of this size.
+pub fn scaled(bytes: u64) -> u64 {
+    simulated().map_or(bytes, |program| bytes / program.scale())
+}
+
+/// Runs `work`, which may block. Returns its result and how long it took.
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Threads have no other clock.
+pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    match simulated().map(|program| program.env()) {
+        Some(env) => {
+            let begun = env.now();
+            (work(), env.now().since(begun))
+        }
+        None => {
+            let begun = std::time::Instant::now();
+            (work(), begun.elapsed())
+        }
+    }
+}
