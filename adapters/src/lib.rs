@@ -21,6 +21,7 @@
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
 //! - [`memory`]: all adapters in memory, with faults that a test controls.
+//! - `simulation`: with the feature `testing`, machines with disks and lines on virtual time.
 //! - [`suite`]: the conformance suite that tests a log store.
 //! - `tuning`, `testing/`: hooks for the measurements and tests of this repository.
 
@@ -31,6 +32,8 @@ mod error;
 pub mod memory;
 mod runtime;
 mod sessions;
+#[cfg(feature = "testing")]
+pub mod simulation;
 pub mod suite;
 #[doc(hidden)]
 pub mod system;

@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use openraft_adapters::simulation::{Chance, NodeClock, Process, sleep, start};
 use openraft_adapters::{Env, RaftTypeConfig};
 use openraft_core::{Fatal, Raft, RaftParts, ServerState, SharedBudget, Sleepers, StartError};
 use openraft_engine::{BasicNode, InitialNodes, Replica, StoreId};
 use rand::Rng;
 use tokio::sync::Notify;
 
-use super::chance::Chance;
-use super::clock::{NodeClock, sleep};
 use super::coverage::Reached;
 use super::disk::SimDisk;
 use super::invariants::Stated;
@@ -22,7 +21,6 @@ use super::network::Network;
 use super::observer::Observer;
 use super::settings::Settings;
 use super::subject::Subject;
-use super::tasks::{Process, start};
 use crate::survival::survives;
 
 /// How long a starting node may wait for another member's snapshot, in virtual time. After that its start is
@@ -49,7 +47,7 @@ struct Node<S: Subject> {
 /// What a node has only while it runs.
 struct Life<S: Subject> {
     raft: Raft<S::Types>,
-    process: Process,
+    process: Process<Observer>,
     clock: NodeClock,
     view: S::View,
 }
@@ -117,7 +115,7 @@ impl<S: Subject> Cluster<S> {
         self.nodes[&id].life.as_ref().map(|life| life.raft.clone())
     }
 
-    pub(super) fn process(&self, id: u64) -> Option<&Process> {
+    pub(super) fn process(&self, id: u64) -> Option<&Process<Observer>> {
         self.nodes[&id].life.as_ref().map(|life| &life.process)
     }
 
@@ -247,7 +245,7 @@ impl<S: Subject> Cluster<S> {
             let offset = rng.random_range(0..3_600_000_000_000);
             (offset, self.settings.clock_rate(rng), self.settings.config(rng))
         });
-        let clock = NodeClock::new(id, self.observer.clone(), offset, rate);
+        let clock = self.observer.clock(id, offset, rate);
         let env = Env { clock: Arc::new(clock.clone()), spawner: Arc::new(process.clone()) };
         let node = &self.nodes[&id];
         let log = node.log.open(&env);

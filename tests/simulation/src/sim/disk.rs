@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_adapters::memory::{MemDisk, MemLogStore};
+use openraft_adapters::simulation::{Chance, sleep, sleep_until, virtual_now};
 use openraft_adapters::{
     EntryPayload, EntryRange, Env, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage,
     RaftTypeConfig, ReadError, SavedVoteOf, StorageError,
@@ -18,8 +19,6 @@ use rand::Rng;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::chance::Chance;
-use super::clock::{sleep, sleep_until, virtual_now};
 use super::coverage::Reached;
 use super::image::{Held, Write};
 use super::observer::Observer;

@@ -5,13 +5,13 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use openraft_adapters::Env;
+use openraft_adapters::simulation::start;
 use openraft_core::{Raft, ReadPolicy, ServerState};
 
 use super::cluster::Doors;
 use super::coverage::Reached;
 use super::observer::Observer;
 use super::subject::Subject;
-use super::tasks::start;
 
 /// How long a deposed leader may take to answer.
 const PATIENCE: Duration = Duration::from_millis(50);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use openraft_adapters::simulation::sleep;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use super::clock::sleep;
 use super::cluster::Cluster;
 use super::coverage::Reached;
 use super::plan::{Fault, Kind};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use openraft_adapters::simulation::{sleep, sleep_until, start, virtual_now};
 use openraft_adapters::{
     AppendEntriesRequest, AppendStream, Env, LogPart, NetworkError, RaftNetwork, RaftServer, RaftTypeConfig,
     ReadLogRequest, ReadSnapshotRequest, ServerError, SnapshotHeaderOf, SnapshotPart, SnapshotReplyOf,
@@ -21,10 +22,8 @@ use openraft_engine::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::clock::{sleep, sleep_until, virtual_now};
 use super::coverage::Reached;
 use super::network::Network;
-use super::tasks::start;
 use super::trace::Message;
 
 /// After this many breaks, the sender of a snapshot gives up.

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft_adapters::simulation::{sleep, virtual_now};
 use openraft_engine::Replica;
 use rand::seq::SliceRandom;
 
-use super::clock::{sleep, virtual_now};
 use super::cluster::Cluster;
 use super::coverage::Reached;
 use super::subject::Subject;

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use openraft_adapters::simulation::{Chance, sleep};
 use openraft_adapters::{
     EntryPayload, EntryRange, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult, Snapshot,
     SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf,
 };
 use openraft_engine::{BasicNode, LogIdOptionExt, Replica};
 
-use super::chance::Chance;
-use super::clock::sleep;
 use super::coverage::Reached;
 use super::disk::{SimDisk, hash_of};
 use super::observer::Observer;

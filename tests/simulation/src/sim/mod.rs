@@ -2,10 +2,10 @@
 //! seed gives the same trace, byte for byte. `docs/internals/simulation.md` says what is simulated and what
 //! is checked; [`testkit`] is the interface for an application's own state machine.
 //!
-//! The parts of a run:
+//! Random numbers, clocks, and processes that pause or die are in `openraft_adapters::simulation`. The other
+//! parts of a run:
 //! - `settings`: the sizes, configurations, clocks and network of this run. `plan`: which faults happen, and
 //!   when.
-//! - `chance`, `clock`, `tasks`: random numbers, time and the order of tasks; processes that pause or die.
 //! - `network`, `link`: deliver, delay and lose messages. `disk`: completes, delays and loses writes.
 //! - `machine`: observes the state machine. `subject`: what an application provides; `kv`: the built-in one.
 //! - `cluster`: nodes that start, crash and restart. `faults`: causes the faults. `operator`: repairs what
@@ -15,12 +15,10 @@
 //!   `coverage` counts it.
 //! - [`groups`]: nodes with several groups each, with a run and an operator of their own.
 //! - `liveness`: heals a quorum, then everything. `run`: a whole run. `shrink`: finds a smaller run that
-//!   fails.
+//!   fails. [`seeds`]: many runs at once.
 //!
 //! [`testkit`]: crate::testkit
 
-mod chance;
-mod clock;
 mod cluster;
 mod coverage;
 mod disk;
@@ -38,15 +36,15 @@ mod observer;
 mod operator;
 mod plan;
 mod run;
+pub mod seeds;
 mod settings;
 mod shrink;
 mod subject;
-mod tasks;
 mod trace;
 mod workload;
 
 pub use coverage::{Coverage, Reached};
 pub use plan::Chosen;
 pub use run::{Failure, Options, Report, run};
-pub use shrink::{from_ranges, ranges, shrink};
+pub use shrink::{from_ranges, ranges, shrink, shrink_by};
 pub use subject::{Operation, Outcome, Request, Subject};

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use openraft_adapters::simulation::Chance;
 use openraft_adapters::{Env, RaftNetwork, RaftNetworkFactory, RaftServer, RaftTypeConfig};
 use openraft_engine::BasicNode;
 use rand::Rng;
 
-use super::chance::Chance;
 use super::coverage::Reached;
 use super::link::Link;
 use super::observer::Observer;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::simulation::{NodeClock, Witness, virtual_now};
 use openraft_core::{Fatal, RaftMetrics};
 use openraft_engine::{BasicNode, Replica};
 use tokio::sync::watch;
 
-use super::clock::virtual_now;
 use super::coverage::{Coverage, Reached};
 use super::invariants::{Invariants, Seen, Stated};
 use super::trace::{Event, Trace};
@@ -75,6 +75,12 @@ impl Observer {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A clock for `node`. Each of its timers is a step.
+    pub(super) fn clock(&self, node: u64, offset_nanos: u64, rate: u64) -> NodeClock {
+        let observer = self.clone();
+        NodeClock::new(offset_nanos, rate, move || observer.step(Event::Timer { node }))
     }
 
     /// Checks this node after each step from now on.
@@ -204,6 +210,18 @@ impl Observer {
     /// The first violation, with the step in which it was noticed.
     pub(super) fn violation(&self) -> Option<(u64, String)> {
         self.lock().violation.clone()
+    }
+}
+
+impl Witness for Observer {
+    fn started(&self, name: &'static str) {
+        if name == "sleepers" {
+            self.count(Reached::Sleep);
+        }
+    }
+
+    fn panicked(&self, message: String) {
+        self.fail(format!("a task has panicked: {message}"));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use openraft_adapters::simulation::start;
 use openraft_core::{ReadPolicy, TransferError};
 use openraft_engine::{BasicNode, MembershipChange, NewNode, TransferRefused};
 use rand::Rng;
@@ -9,7 +10,6 @@ use rand::Rng;
 use super::cluster::Cluster;
 use super::coverage::Reached;
 use super::subject::Subject;
-use super::tasks::start;
 
 type Change = MembershipChange<u64, BasicNode>;
 

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::Env;
+use openraft_adapters::simulation::{Chance, sleep, start};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::chance::Chance;
-use super::clock::sleep;
 use super::cluster::Cluster;
 use super::coverage::Coverage;
 use super::doubt::doubt_the_deposed;
@@ -18,7 +17,6 @@ use super::observer::Observer;
 use super::plan::{Chosen, Plan};
 use super::settings::{Drift, Settings};
 use super::subject::Subject;
-use super::tasks::start;
 use super::workload::Clients;
 
 /// The options of a run.

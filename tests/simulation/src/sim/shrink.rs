@@ -20,7 +20,7 @@ pub fn shrink<S: Subject>(
 }
 
 /// Like [`shrink`]. `fails` makes a run and returns its failure.
-pub(super) fn shrink_by(
+pub fn shrink_by(
     options: &Options,
     failure: Box<Failure>,
     fails: &dyn Fn(&Options) -> Option<Box<Failure>>,

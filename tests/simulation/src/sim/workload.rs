@@ -5,19 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use openraft_adapters::simulation::{Chance, sleep, start, virtual_now};
 use openraft_adapters::{ClientSession, Env, SessionError};
 use openraft_core::{Raft, ReadPolicy, ServerState, WriteError, WriteLimit, WriteReply};
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;
 
-use super::chance::Chance;
-use super::clock::{sleep, virtual_now};
 use super::cluster::{Door, Doors};
 use super::coverage::Reached;
 use super::disk::hash_of;
 use super::observer::Observer;
 use super::subject::{Operation, Outcome, Request, Subject};
-use super::tasks::start;
 use super::trace::Event;
 
 /// A client waits this much longer for the answer to a write than the time that it gave the node.

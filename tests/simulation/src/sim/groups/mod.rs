@@ -12,16 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::memory::{Fate, Faults, MessageKind, RandomFaults, Transit};
+use openraft_adapters::simulation::{Chance, sleep, start};
 use openraft_adapters::{GroupStage, GroupStore, LogIdOf};
 use openraft_multi::{GroupStatus, Standing};
 
 use self::nodes::Nodes;
 use self::operator::{End, GroupHistory};
-use super::chance::Chance;
-use super::clock::sleep;
 use super::kv::{Action, Ballast, Change, Reply, Types};
 use super::observer::Observer;
-use super::tasks::start;
 use super::{Coverage, Failure, Options, Report};
 
 /// The state: all written numbers, in their order. [`Action::Put`] writes one, and [`Action::CompareAndSet`]

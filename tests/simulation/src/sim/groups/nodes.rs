@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft_adapters::memory::{MemGroups, MemRouter, MemStateMachine, MemStateReader};
+use openraft_adapters::simulation::{Chance, Process, sleep};
 use openraft_adapters::{Env, GroupReply, GroupRequest, GroupServer, GroupStore, MailboxMap, RaftServer};
 use openraft_engine::{BasicNode, ClusterVersion};
 use openraft_multi::{GroupReplica, MultiParts, MultiRaft};
 use rand::Rng;
 use tokio::sync::{Notify, oneshot};
 
-use super::super::chance::Chance;
-use super::super::clock::{NodeClock, sleep};
 use super::super::observer::Observer;
-use super::super::tasks::Process;
 use super::{GROUPS, Numbers, Types};
 
 /// How long the start of a node may take.
@@ -38,7 +36,7 @@ type States = Arc<Mutex<BTreeMap<u64, MemStateReader<Types, Numbers>>>>;
 
 struct Life {
     env: Env,
-    process: Process,
+    process: Process<Observer>,
     multi: MultiRaft<Types>,
     states: States,
 }
@@ -152,7 +150,7 @@ impl Nodes {
             }));
         }
         let offset = self.chance.draw(|rng| rng.random_range(0..3_600_000_000_000));
-        let clock = Arc::new(NodeClock::new(id, self.observer.clone(), offset, 1_000_000));
+        let clock = Arc::new(self.observer.clock(id, offset, 1_000_000));
         let env = Env { clock, spawner: Arc::new(process.clone()) };
         let (store, network) =
             (Arc::new(self.stores[&id].clone()), Arc::new(self.router.factory(id, env.clone())));
@@ -205,7 +203,7 @@ impl Nodes {
         }
     }
 
-    async fn bury(&self, id: u64, process: &Process) {
+    async fn bury(&self, id: u64, process: &Process<Observer>) {
         process.kill();
         // The node must not start again before its tasks have ended.
         sleep(Duration::from_millis(1)).await;

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft_adapters::simulation::sleep;
 use openraft_core::ReadPolicy;
 use openraft_engine::{ClusterId, Replica};
 use openraft_multi::{GroupError, Raft};
 use rand::Rng;
 
-use super::super::clock::sleep;
 use super::super::kv::Action;
 use super::nodes::{Nodes, address};
 use super::{Types, twins};

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use openraft_adapters::GroupStore;
+use openraft_adapters::simulation::sleep;
 use openraft_core::ReadPolicy;
 use openraft_engine::{ChangePrecondition, ClusterId, MembershipChange};
 
-use super::super::clock::sleep;
 use super::super::kv::Action;
 use super::nodes::Nodes;
 use super::operator::{GroupHistory, PATIENCE};

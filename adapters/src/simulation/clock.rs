@@ -5,17 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft_adapters::Clock;
 use openraft_engine::Timestamp;
 
-use super::observer::Observer;
-use super::trace::Event;
+use crate::runtime::Clock;
 
 /// The clock of a node.
 #[derive(Clone)]
-pub(super) struct NodeClock {
-    node: u64,
-    observer: Observer,
+pub struct NodeClock {
+    /// Called when a sleep ends.
+    rings: Arc<dyn Fn() + Send + Sync>,
     origin: tokio::time::Instant,
     offset_nanos: u64,
     /// How many nanoseconds this clock counts in a million true nanoseconds.
@@ -24,29 +22,38 @@ pub(super) struct NodeClock {
     stood_still: Arc<AtomicU64>,
 }
 
+/// The true virtual time.
 #[allow(clippy::disallowed_methods)] // This is a clock.
-pub(super) fn virtual_now() -> tokio::time::Instant {
+pub fn virtual_now() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
 /// Sleeps in true virtual time, not in that of a node.
 #[allow(clippy::disallowed_methods)] // The simulator's own time.
-pub(super) async fn sleep(duration: Duration) {
+pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
 /// Sleeps until this virtual time.
-pub(super) async fn sleep_until(instant: tokio::time::Instant) {
+pub async fn sleep_until(instant: tokio::time::Instant) {
     tokio::time::sleep_until(instant).await;
 }
 
 impl NodeClock {
-    pub(super) fn new(node: u64, observer: Observer, offset_nanos: u64, rate: u64) -> Self {
-        Self { node, observer, origin: virtual_now(), offset_nanos, rate, stood_still: Arc::default() }
+    /// A clock that shows `offset_nanos` now, and counts `rate` nanoseconds in a million true ones. It calls
+    /// `rings` whenever a sleep ends.
+    pub fn new(offset_nanos: u64, rate: u64, rings: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            rings: Arc::new(rings),
+            origin: virtual_now(),
+            offset_nanos,
+            rate,
+            stood_still: Arc::default(),
+        }
     }
 
     /// Notes that the clock was stopped for `duration`, because its machine was suspended.
-    pub(super) fn stand_still(&self, duration: Duration) {
+    pub fn stand_still(&self, duration: Duration) {
         self.stood_still.fetch_add(duration.as_nanos() as u64, Ordering::Relaxed);
     }
 
@@ -81,7 +88,7 @@ impl Clock for NodeClock {
                     break;
                 }
             }
-            clock.observer.step(Event::Timer { node: clock.node });
+            (clock.rings)();
         })
     }
 }

@@ -9,18 +9,25 @@ use std::task::{Context, Poll, Waker};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft_adapters::{Spawn, TaskHandle, panic_text};
 use tokio::sync::Notify;
 
 use super::chance::Chance;
-use super::coverage::Reached;
-use super::observer::Observer;
+use crate::runtime::{Spawn, TaskHandle, panic_text};
+
+/// Is told what tasks do.
+pub trait Witness: Clone + Send + Sync + 'static {
+    /// A process has started a task with this name.
+    fn started(&self, _name: &'static str) {}
+
+    /// A task has panicked with this message.
+    fn panicked(&self, message: String);
+}
 
 /// The tasks of a node, from its start to its end.
 #[derive(Clone)]
-pub(super) struct Process {
+pub struct Process<W> {
     chance: Chance,
-    observer: Observer,
+    witness: W,
     /// One time in this many, a task that could run lets other tasks run first.
     yield_one_in: u32,
     /// Notified when the process dies by itself.
@@ -39,9 +46,10 @@ struct TasksState {
     fuse: Option<u32>,
 }
 
-impl Process {
-    pub(super) fn new(chance: Chance, observer: Observer, yield_one_in: u32, died: Arc<Notify>) -> Self {
-        Self { chance, observer, yield_one_in, died, state: Arc::default() }
+impl<W> Process<W> {
+    /// A process without tasks.
+    pub fn new(chance: Chance, witness: W, yield_one_in: u32, died: Arc<Notify>) -> Self {
+        Self { chance, witness, yield_one_in, died, state: Arc::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, TasksState> {
@@ -49,33 +57,34 @@ impl Process {
     }
 
     /// Ends all tasks at once.
-    pub(super) fn kill(&self) {
+    pub fn kill(&self) {
         let mut state = self.lock();
         state.dead = true;
         state.tasks.drain(..).for_each(|task| task.abort());
     }
 
     /// Makes the process die after `polls` more polls of its tasks.
-    pub(super) fn light_fuse(&self, polls: u32) {
+    pub fn light_fuse(&self, polls: u32) {
         self.lock().fuse = Some(polls);
     }
 
     /// Whether the process has died or was killed.
-    pub(super) fn is_dead(&self) -> bool {
+    pub fn is_dead(&self) -> bool {
         self.lock().dead
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    /// Whether the process is paused.
+    pub fn is_paused(&self) -> bool {
         self.lock().paused
     }
 
     /// Stops all tasks until [`resume`](Self::resume).
-    pub(super) fn pause(&self) {
+    pub fn pause(&self) {
         self.lock().paused = true;
     }
 
     /// Lets the tasks run again.
-    pub(super) fn resume(&self) {
+    pub fn resume(&self) {
         let waiting = {
             let mut state = self.lock();
             state.paused = false;
@@ -85,7 +94,7 @@ impl Process {
     }
 
     /// Whether a task may run now.
-    fn admits(&self, context: &Context<'_>) -> bool {
+    pub(super) fn admits(&self, context: &Context<'_>) -> bool {
         let mut state = self.lock();
         if state.dead {
             return false;
@@ -113,32 +122,30 @@ impl Process {
     }
 }
 
-/// Starts a task. It may also belong to no process, like a message or a client. If it panics, the run fails.
-pub(super) fn start(
-    observer: &Observer,
+/// Starts a task. It may also belong to no process, like a message or a client.
+pub fn start(
+    witness: &impl Witness,
     task: impl Future<Output = ()> + Send + 'static,
 ) -> tokio::task::AbortHandle {
-    start_boxed(observer, task.boxed())
+    start_boxed(witness, task.boxed())
 }
 
-/// Not generic, so that tokio's code for a task is compiled only once.
+/// Takes a box, so that tokio's code for a task is compiled only once.
 #[allow(clippy::disallowed_methods)] // This is the spawn that others go through.
-fn start_boxed(observer: &Observer, task: BoxFuture<'static, ()>) -> tokio::task::AbortHandle {
-    let observer = observer.clone();
+fn start_boxed(witness: &impl Witness, task: BoxFuture<'static, ()>) -> tokio::task::AbortHandle {
+    let witness = witness.clone();
     let supervised = async move {
         if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-            observer.fail(format!("a task has panicked: {}", panic_text(&*panic)));
+            witness.panicked(panic_text(&*panic));
         }
     };
     tokio::spawn(supervised).abort_handle()
 }
 
-impl Spawn for Process {
+impl<W: Witness> Spawn for Process<W> {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
-        if name == "sleepers" {
-            self.observer.count(Reached::Sleep);
-        }
-        let abort = start(&self.observer, Step { task, process: self.clone() });
+        self.witness.started(name);
+        let abort = start(&self.witness, Step { task, process: self.clone() });
         let mut state = self.lock();
         state.tasks.retain(|task| !task.is_finished());
         state.tasks.push(abort.clone());
@@ -148,12 +155,14 @@ impl Spawn for Process {
 
 /// Lets other tasks run first now and then. Without this, tokio's runtime of one thread polls tasks in the
 /// order in which they were woken, and would never show a race between them.
-struct Step {
+struct Step<W> {
     task: BoxFuture<'static, ()>,
-    process: Process,
+    process: Process<W>,
 }
 
-impl Future for Step {
+impl<W> Unpin for Step<W> {}
+
+impl<W> Future for Step<W> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {

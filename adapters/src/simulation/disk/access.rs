@@ -1,0 +1,274 @@
+//! `Access`: the calls that a program makes to its disk. Each may take time, fail, or be the last before the
+//! power goes.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::content::Content;
+use super::names::{Change, Node};
+use super::{Disk, State};
+use crate::simulation::clock::virtual_now;
+use crate::simulation::program::Program;
+use crate::system::fs::{Entry, LockKind, Open, SimulatedFile};
+
+/// `EIO`, or on Windows `ERROR_CRC`.
+fn device_error() -> io::Error {
+    io::Error::from_raw_os_error(if cfg!(windows) { 23 } else { 5 })
+}
+
+/// The locks on files, by the number of the open file that holds each.
+#[derive(Default)]
+pub(super) struct Locks {
+    held: BTreeMap<u64, (u64, LockKind, Program)>,
+    last_opened: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::simulation) struct Access {
+    disk: Disk,
+    program: Program,
+}
+
+/// Counts a call, and says whether the fault is due.
+fn is_due(after: &mut Option<u32>) -> bool {
+    let due = *after == Some(0);
+    *after = after.and_then(|calls| calls.checked_sub(1));
+    due
+}
+
+impl Access {
+    pub(in crate::simulation) fn new(disk: Disk, program: Program) -> Self {
+        Self { disk, program }
+    }
+
+    /// Begins a call. Now and then, other threads and tasks run first.
+    fn begin(&self) -> io::Result<MutexGuard<'_, State>> {
+        let chance = &self.disk.0.chance;
+        if !self.program.has_ended() && chance.one_in(16) {
+            self.program.delay_thread(Duration::from_millis(chance.micros(0, 2_000).as_millis() as u64));
+        }
+        self.state()
+    }
+
+    fn state(&self) -> io::Result<MutexGuard<'_, State>> {
+        if self.program.has_ended() {
+            return Err(io::Error::other("the program has ended"));
+        }
+        Ok(self.disk.0.state.lock())
+    }
+
+    /// Begins a change.
+    fn begin_change(&self) -> io::Result<MutexGuard<'_, State>> {
+        match self.meet_faults(self.begin()?)? {
+            (state, false) => Ok(state),
+            (_, true) => Err(device_error()),
+        }
+    }
+
+    /// Counts a change or a sync, and says whether the device fails it.
+    fn meet_faults<'a>(&self, mut state: MutexGuard<'a, State>) -> io::Result<(MutexGuard<'a, State>, bool)> {
+        if is_due(&mut state.power_failure_after) {
+            drop(state);
+            self.program.cut_power();
+            return Err(io::Error::other("the power is off"));
+        }
+        let fails = is_due(&mut state.failure_after);
+        state.counts.failures += u64::from(fails);
+        Ok((state, fails))
+    }
+
+    fn create(&self, path: &Path, file: Option<Content>) -> io::Result<Node> {
+        let mut state = self.begin_change()?;
+        let name = state.names.name(path)?;
+        if state.names.find(path).is_ok() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        state.check_room(path.starts_with("/tmp"))?;
+        let node = state.names.new_node(file);
+        state.names.change(Change { removed: None, added: Some((name, node.clone())) });
+        Ok(node)
+    }
+
+    pub(in crate::simulation) fn open(self, path: &Path, how: Open) -> io::Result<Box<dyn SimulatedFile>> {
+        let found = self.begin()?.names.find(path);
+        let node = match (found, how) {
+            (Ok(_), Open::New) => return Err(ErrorKind::AlreadyExists.into()),
+            (Ok(node), _) if node.file.is_none() && how != Open::Read => {
+                return Err(ErrorKind::IsADirectory.into());
+            }
+            (Err(_), Open::New | Open::Any | Open::Emptied) => self.create(path, Some(Content::default()))?,
+            (found, _) => found?,
+        };
+        let number = {
+            let locks = &mut self.state()?.locks;
+            locks.last_opened += 1;
+            locks.last_opened
+        };
+        let (may_write, is_temporary) = (how != Open::Read, path.starts_with("/tmp"));
+        let file = OpenFile { access: self, node, number, may_write, is_temporary };
+        if how == Open::Emptied {
+            file.set_len(0)?;
+        }
+        Ok(Box::new(file))
+    }
+
+    pub(in crate::simulation) fn entry(&self, path: &Path) -> io::Result<Entry> {
+        Ok(self
+            .state()?
+            .names
+            .find(path)?
+            .file
+            .map_or(Entry::Dir, |file| Entry::File(file.lock().cached.len)))
+    }
+
+    pub(in crate::simulation) fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let names = &self.begin()?.names;
+        match names.find(dir)? {
+            Node { number, file: None } => {
+                Ok(names.children(number).map(|(name, _)| dir.join(name)).collect())
+            }
+            Node { .. } => Err(ErrorKind::NotADirectory.into()),
+        }
+    }
+
+    pub(in crate::simulation) fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.create(dir, None).map(drop)
+    }
+
+    pub(in crate::simulation) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.begin_change()?;
+        state.check_empty(to)?;
+        let names = &mut state.names;
+        let (removed, added) = (names.name(from)?, (names.name(to)?, names.find(from)?));
+        names.change(Change { removed: Some(removed), added: Some(added) });
+        Ok(())
+    }
+
+    pub(in crate::simulation) fn remove(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.begin_change()?;
+        state.names.find(path)?;
+        state.check_empty(path)?;
+        let removed = Some(state.names.name(path)?);
+        state.names.change(Change { removed, added: None });
+        Ok(())
+    }
+}
+
+impl State {
+    fn check_room(&mut self, is_temporary: bool) -> io::Result<()> {
+        if self.is_full && !is_temporary {
+            self.counts.refusals += 1;
+            return Err(ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    /// Fails if `path` is a directory with something in it.
+    fn check_empty(&self, path: &Path) -> io::Result<()> {
+        match self.names.find(path) {
+            Ok(node) if self.names.children(node.number).next().is_some() => {
+                Err(ErrorKind::DirectoryNotEmpty.into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    access: Access,
+    node: Node,
+    number: u64,
+    may_write: bool,
+    is_temporary: bool,
+}
+
+impl OpenFile {
+    fn content(&self) -> io::Result<&Arc<Mutex<Content>>> {
+        self.node.file.as_ref().ok_or(ErrorKind::IsADirectory.into())
+    }
+
+    /// Makes a change after which the file has at least `len` bytes.
+    fn change(&self, len: u64, change: impl FnOnce(&mut Content)) -> io::Result<()> {
+        if !self.may_write {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        let mut state = self.access.begin_change()?;
+        let mut content = self.content()?.lock();
+        if len > content.cached.len {
+            state.check_room(self.is_temporary)?;
+        }
+        change(&mut content);
+        Ok(())
+    }
+}
+
+impl SimulatedFile for OpenFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.content()?.lock().cached.len)
+    }
+
+    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+        let mut state = self.access.begin()?;
+        let read = self.content()?.lock().read(bytes, at);
+        state.counts.failed_reads += u64::from(read.is_none());
+        read.ok_or_else(device_error)
+    }
+
+    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.change(at + bytes.len() as u64, |content| content.write(bytes, at))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(len, |content| content.set_len(len))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let (access, disk) = (&self.access, &self.access.disk.0);
+        let stalled_until = access.state()?.stalled_until;
+        let stall =
+            stalled_until.map(|until| until.saturating_duration_since(virtual_now())).unwrap_or_default();
+        let usual = disk.chance.micros(0, disk.sync.as_micros() as u64 + 1_000).as_millis() as u64;
+        access.program.delay_thread(stall + Duration::from_millis(usual));
+        let (mut state, fails) = access.meet_faults(access.state()?)?;
+        disk.record.step(self.node.number);
+        match (&self.node.file, fails) {
+            (Some(content), false) => content.lock().sync(),
+            (Some(content), true) => drop(disk.chance.draw(|rng| content.lock().tear(rng))),
+            (None, false) => state.names.sync(self.node.number),
+            (None, true) => {}
+        }
+        if fails { Err(device_error()) } else { Ok(()) }
+    }
+
+    fn drop_cached(&self) {
+        if let (Ok(content), false) = (self.content(), self.access.program.has_ended()) {
+            content.lock().drop_cached();
+        }
+    }
+
+    fn lock(&self, lock: Option<LockKind>) -> bool {
+        let held = &mut self.access.disk.0.state.lock().locks.held;
+        held.retain(|number, (.., program)| *number != self.number && !program.has_ended());
+        let Some(kind) = lock else { return true };
+        let prevents = |(node, other, _): &(u64, LockKind, Program)| {
+            *node == self.node.number && [kind, *other].contains(&LockKind::Exclusive)
+        };
+        let is_free = !held.values().any(prevents);
+        if is_free {
+            held.insert(self.number, (self.node.number, kind, self.access.program.clone()));
+        }
+        is_free
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        self.lock(None);
+    }
+}

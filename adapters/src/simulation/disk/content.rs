@@ -1,0 +1,169 @@
+//! `Content`: the bytes of a file, in the page cache and on the device.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+/// The unit of the page cache, and the least that a disk fails to read.
+pub const BLOCK_BYTES: u64 = 4096;
+const BLOCK: usize = BLOCK_BYTES as usize;
+/// The least that a device writes whole.
+const SECTOR: usize = 512;
+const ZEROS: Block = [0; BLOCK];
+
+type Block = [u8; BLOCK];
+
+/// Bytes that are cheap to clone. Blocks of zeros are left out, and all bytes behind the end are zeros.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Blocks {
+    pub(super) len: u64,
+    pub(super) blocks: BTreeMap<u64, Arc<Block>>,
+}
+
+impl Blocks {
+    pub(super) fn block(&self, number: u64) -> &Block {
+        self.blocks.get(&number).map_or(&ZEROS, |block| block)
+    }
+
+    /// Changes one block, and returns it.
+    pub(super) fn change(&mut self, number: u64, change: impl FnOnce(&mut Block)) -> Option<Arc<Block>> {
+        let mut block = *self.block(number);
+        change(&mut block);
+        let block = (block != ZEROS).then(|| Arc::new(block));
+        self.put(number, block.clone());
+        block
+    }
+
+    fn put(&mut self, number: u64, block: Option<Arc<Block>>) {
+        match block {
+            Some(block) => self.blocks.insert(number, block),
+            None => self.blocks.remove(&number),
+        };
+    }
+
+    pub(super) fn set_len(&mut self, len: u64) {
+        self.len = len;
+        self.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
+        self.change(len / BLOCK_BYTES, |block| block[(len % BLOCK_BYTES) as usize..].fill(0));
+    }
+}
+
+/// A change that the device may or may not have made.
+#[derive(Debug)]
+enum Unsynced {
+    /// The whole block as it was after a write.
+    Block(u64, Option<Arc<Block>>),
+    Grown(u64),
+    Cut(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    /// What is read.
+    pub(super) cached: Blocks,
+    durable: Blocks,
+    unsynced: Vec<Unsynced>,
+    /// A read of these blocks fails until they are written.
+    pub(super) unreadable: BTreeSet<u64>,
+}
+
+/// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
+/// the range.
+fn parts(at: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+    let mut done = 0;
+    std::iter::from_fn(move || {
+        let (number, within) = ((at + done as u64) / BLOCK_BYTES, (at as usize + done) % BLOCK);
+        let part = done..len.min(done + BLOCK - within);
+        done = part.end;
+        (!part.is_empty()).then_some((number, within, part))
+    })
+}
+
+impl Content {
+    /// A file that has these bytes on the device.
+    pub(super) fn of(blocks: Blocks) -> Self {
+        Self { cached: blocks.clone(), durable: blocks, ..Self::default() }
+    }
+
+    /// Returns the number of bytes that were read, or `None` if a block is unreadable.
+    pub(super) fn read(&self, bytes: &mut [u8], at: u64) -> Option<usize> {
+        let len = self.cached.len.saturating_sub(at).min(bytes.len() as u64) as usize;
+        for (number, within, part) in parts(at, len) {
+            if self.unreadable.contains(&number) {
+                return None;
+            }
+            bytes[part.clone()].copy_from_slice(&self.cached.block(number)[within..within + part.len()]);
+        }
+        Some(len)
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8], at: u64) {
+        for (number, within, part) in parts(at, bytes.len()) {
+            let write = |block: &mut Block| block[within..within + part.len()].copy_from_slice(&bytes[part]);
+            self.unsynced.push(Unsynced::Block(number, self.cached.change(number, write)));
+            self.unreadable.remove(&number);
+        }
+        if at + bytes.len() as u64 > self.cached.len {
+            self.set_len(at + bytes.len() as u64);
+        }
+    }
+
+    pub(super) fn set_len(&mut self, len: u64) {
+        self.unsynced.push(if len < self.cached.len { Unsynced::Cut(len) } else { Unsynced::Grown(len) });
+        self.cached.set_len(len);
+    }
+
+    pub(super) fn sync(&mut self) {
+        for change in std::mem::take(&mut self.unsynced) {
+            match change {
+                Unsynced::Block(number, block) => self.durable.put(number, block),
+                Unsynced::Grown(_) => {}
+                Unsynced::Cut(len) => self.durable.set_len(len),
+            }
+        }
+        self.durable.len = self.cached.len;
+    }
+
+    /// The device makes any part of the unsynced changes. The cache keeps all of them, and takes them for
+    /// written, as Linux does after a sync has failed. Returns whether there were any.
+    pub(super) fn tear(&mut self, rng: &mut SmallRng) -> bool {
+        if self.unsynced.is_empty() {
+            return false;
+        }
+        let (unit, kept) =
+            (if rng.random() { SECTOR } else { BLOCK }, f64::from(rng.random_range(0..=4)) / 4.0);
+        for change in std::mem::take(&mut self.unsynced) {
+            match change {
+                Unsynced::Block(number, new) => {
+                    let new = new.as_deref().unwrap_or(&ZEROS);
+                    self.durable.change(number, |block| {
+                        let units = block.chunks_mut(unit).zip(new.chunks(unit));
+                        units
+                            .filter(|_| rng.random_bool(kept))
+                            .for_each(|(old, new)| old.copy_from_slice(new));
+                    });
+                }
+                Unsynced::Grown(len) if rng.random() => self.durable.len = len.max(self.durable.len),
+                Unsynced::Cut(len) if rng.random() => self.durable.set_len(len),
+                Unsynced::Grown(_) | Unsynced::Cut(_) => {}
+            }
+        }
+        self.durable.set_len(self.durable.len);
+        true
+    }
+
+    /// The next reads see the device, except where changes wait for it.
+    pub(super) fn drop_cached(&mut self) {
+        if self.unsynced.is_empty() {
+            self.cached.clone_from(&self.durable);
+        }
+    }
+
+    /// Changes the file on the device and in the cache, and tells nobody.
+    pub(super) fn damage(&mut self, damage: impl Fn(&mut Blocks)) {
+        damage(&mut self.cached);
+        damage(&mut self.durable);
+    }
+}

@@ -1,0 +1,229 @@
+//! `Disk`: a file system in memory that can lose its power, fail, and damage what it holds.
+//!
+//! It promises no more than POSIX does. Until a file is synced, a power failure keeps any subset of the
+//! sectors that were written to it. Until a directory is synced, it keeps any subset of the creations,
+//! removals and renames in it; the sync of a file does not make its name durable.
+//!
+//! This file has the faults, and `access` the calls of programs. `content` holds the bytes of a file, and
+//! `names` the directories.
+
+mod access;
+mod content;
+mod names;
+
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) use access::Access;
+pub use content::BLOCK_BYTES;
+use content::{Blocks, Content};
+use names::{Change, Names};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::chance::Chance;
+use super::clock::virtual_now;
+use super::world::Record;
+
+/// The disk of a [`Machine`](super::Machine). It is cheap to clone.
+///
+/// The calls that damage a file tell nobody, and do nothing if there is no such file.
+#[derive(Clone)]
+pub struct Disk(Arc<Shared>);
+
+struct Shared {
+    chance: Chance,
+    /// The longest usual time of a sync.
+    sync: Duration,
+    record: Record,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    names: Names,
+    locks: access::Locks,
+    is_full: bool,
+    stalled_until: Option<Instant>,
+    /// How many more changes and syncs succeed before one fails, and before the power does.
+    failure_after: Option<u32>,
+    power_failure_after: Option<u32>,
+    counts: DiskCounts,
+}
+
+/// How often the faults of a disk have had an effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskCounts {
+    /// Power failures while a file had unsynced writes.
+    pub torn_writes: u64,
+    /// Power failures that took back a change of a directory.
+    pub lost_names: u64,
+    /// Changes and syncs that have failed.
+    pub failures: u64,
+    /// Calls that found no room.
+    pub refusals: u64,
+    /// Reads that met an unreadable block.
+    pub failed_reads: u64,
+}
+
+/// A copy of a file, or of a directory with all that is in it.
+#[derive(Clone, Hash)]
+pub struct Image(Vec<(PathBuf, Option<Blocks>)>);
+
+impl fmt::Debug for Image {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(path, _)| path)).finish()
+    }
+}
+
+impl Image {
+    /// A hash of all names and bytes.
+    pub fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+impl fmt::Debug for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Disk")
+    }
+}
+
+impl Disk {
+    pub(super) fn new(chance: Chance, sync: Duration, record: Record) -> Self {
+        Self(Arc::new(Shared { chance, sync, record, state: Mutex::default() }))
+    }
+
+    /// While the disk is full, no file is created or grows, except below `/tmp`.
+    pub fn set_full(&self, is_full: bool) {
+        self.0.state.lock().is_full = is_full;
+    }
+
+    /// No sync that begins within `duration` ends before that has passed.
+    pub fn stall(&self, duration: Duration) {
+        self.0.state.lock().stalled_until = Some(virtual_now() + duration);
+    }
+
+    /// After `calls` more changes and syncs, one fails with `EIO`. A sync that fails loses any part of its
+    /// writes, and the page cache goes on showing them.
+    pub fn fail_after(&self, calls: u32) {
+        self.0.state.lock().failure_after = Some(calls);
+    }
+
+    /// After `calls` more changes and syncs, the machine loses power.
+    pub fn cut_power_after(&self, calls: u32) {
+        self.0.state.lock().power_failure_after = Some(calls);
+    }
+
+    /// Ends the four faults above. Damage stays.
+    pub fn heal(&self) {
+        let state = &mut *self.0.state.lock();
+        (state.is_full, state.stalled_until) = (false, None);
+        (state.failure_after, state.power_failure_after) = (None, None);
+    }
+
+    /// How often its faults have had an effect.
+    pub fn counts(&self) -> DiskCounts {
+        self.0.state.lock().counts
+    }
+
+    /// The files in `dir` and below, each with its length.
+    pub fn files(&self, dir: &Path) -> Vec<(PathBuf, u64)> {
+        let names = &self.0.state.lock().names;
+        let all = names.find(dir).map(|node| names.below(dir.to_owned(), &node)).unwrap_or_default();
+        all.into_iter().filter_map(|(path, node)| Some((path, node.file?.lock().cached.len))).collect()
+    }
+
+    /// The numbers of the blocks of `file` that hold more than zeros.
+    pub fn used_blocks(&self, file: &Path) -> Vec<u64> {
+        self.with_content(file, |content| content.cached.blocks.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Changes one bit in a block, before the zeros at its end. `pick` says which.
+    pub fn flip_bit(&self, file: &Path, block: u64, pick: u64) {
+        self.with_content(file, |content| {
+            let Some(last) = content.cached.block(block).iter().rposition(|byte| *byte != 0) else { return };
+            let (at, bit) = ((pick / 8 % (last as u64 + 1)) as usize, 1 << (pick % 8));
+            content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
+        });
+    }
+
+    /// From now on, a block reads as zeros.
+    pub fn zero_block(&self, file: &Path, block: u64) {
+        self.with_content(file, |content| content.damage(|blocks| drop(blocks.blocks.remove(&block))));
+    }
+
+    /// Every read of a block fails with `EIO`, until it is written.
+    pub fn spoil_block(&self, file: &Path, block: u64) {
+        self.with_content(file, |content| content.unreadable.insert(block));
+    }
+
+    /// Cuts a file to `len` bytes.
+    pub fn cut(&self, file: &Path, len: u64) {
+        self.with_content(file, |content| content.damage(|blocks| blocks.set_len(len.min(blocks.len))));
+    }
+
+    /// Removes a file, or a directory with all that is in it.
+    pub fn remove(&self, path: &Path) {
+        let names = &mut self.0.state.lock().names;
+        if let Ok(name) = names.name(path) {
+            names.change_durably(Change { removed: Some(name), added: None });
+        }
+    }
+
+    /// Copies a file or a directory. Unreadable blocks are copied as zeros.
+    pub fn copy(&self, path: &Path) -> Option<Image> {
+        let names = &self.0.state.lock().names;
+        let readable = |content: &Content| {
+            let mut blocks = content.cached.clone();
+            blocks.blocks.retain(|number, _| !content.unreadable.contains(number));
+            blocks
+        };
+        let all = names.below(PathBuf::new(), &names.find(path).ok()?).into_iter();
+        Some(Image(all.map(|(path, node)| (path, node.file.map(|file| readable(&file.lock())))).collect()))
+    }
+
+    /// Puts a copy in the place of what has this path, durably. Missing parents are created.
+    pub fn put(&self, path: &Path, image: &Image) {
+        let names = &mut self.0.state.lock().names;
+        let missing: Vec<_> = path.ancestors().skip(1).take_while(|dir| names.find(dir).is_err()).collect();
+        let parents = missing.into_iter().rev().map(|dir| (dir.to_owned(), None));
+        let parts = image.0.iter().map(|(part, blocks)| (path.join(part), blocks.clone().map(Content::of)));
+        for (path, content) in parents.chain(parts) {
+            if let Ok(name) = names.name(&path) {
+                let added = Some((name, names.new_node(content)));
+                names.change_durably(Change { removed: None, added });
+            }
+        }
+    }
+
+    fn with_content<T>(&self, file: &Path, work: impl FnOnce(&mut Content) -> T) -> Option<T> {
+        let content = self.0.state.lock().names.find(file).ok()?.file?;
+        Some(work(&mut content.lock()))
+    }
+
+    pub(super) fn room(&self) -> u64 {
+        if self.0.state.lock().is_full { 0 } else { 1 << 40 }
+    }
+
+    pub(super) fn lose_power(&self) {
+        let state = &mut *self.0.state.lock();
+        state.power_failure_after = None;
+        self.0.chance.draw(|rng| {
+            state.counts.lost_names += u64::from(state.names.lose_power(rng));
+            let mut is_torn = false;
+            for file in state.names.files() {
+                let mut content = file.lock();
+                is_torn |= content.tear(rng);
+                content.drop_cached();
+            }
+            state.counts.torn_writes += u64::from(is_torn);
+        });
+    }
+}

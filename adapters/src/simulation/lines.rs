@@ -1,0 +1,285 @@
+//! `Lines`: which machines reach each other, and how they connect.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::chance::Chance;
+use super::clock::sleep;
+use super::socket::Socket;
+use super::world::{Conditions, Record};
+use crate::system::net::{SimulatedListener, SimulatedSocket};
+
+/// When TCP sends a lost packet again.
+const RESEND: Duration = Duration::from_millis(200);
+/// When it repeats the first packet of a connection.
+const DIAL_AGAIN: Duration = Duration::from_secs(1);
+
+/// The lines between the machines of a [`World`](super::World). It is cheap to clone.
+///
+/// They behave like TCP: what a cut holds up arrives when the cut ends, unless the connection has broken
+/// meanwhile. A connection needs both directions.
+#[derive(Clone)]
+pub struct Lines(Arc<Shared>);
+
+struct Shared {
+    chance: Chance,
+    conditions: Arc<Conditions>,
+    record: Record,
+    state: Mutex<State>,
+    /// Notified when a cut, the power of a machine or the order to reset has changed.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The lower address comes first.
+    cut: BTreeSet<(IpAddr, IpAddr)>,
+    /// Who cannot dial whom.
+    firewalls: BTreeSet<(IpAddr, IpAddr)>,
+    slow: BTreeMap<(IpAddr, IpAddr), Duration>,
+    /// Where connections of a machine to an address lead instead.
+    redirected: BTreeMap<(IpAddr, SocketAddr), SocketAddr>,
+    /// How often the connections of two machines were reset.
+    resets: BTreeMap<(IpAddr, IpAddr), u64>,
+    /// How often each machine was switched on or off. An odd number means on.
+    switches: BTreeMap<IpAddr, u64>,
+    listeners: BTreeMap<SocketAddr, Weak<Listener>>,
+    last_port: u16,
+}
+
+fn pair(one: IpAddr, other: IpAddr) -> (IpAddr, IpAddr) {
+    (one.min(other), one.max(other))
+}
+
+/// The way of one connection, as it was when that was made.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Way {
+    from: (IpAddr, u64),
+    to: (IpAddr, u64),
+    resets: u64,
+}
+
+/// What becomes of a packet on a [`Way`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Passage {
+    Open,
+    /// It is sent again and again, and is not acknowledged.
+    Silent,
+    /// The receiver knows no such connection.
+    Reset,
+    /// The sender has lost power.
+    Unsent,
+}
+
+impl Way {
+    pub(super) fn back(self) -> Self {
+        Self { from: self.to, to: self.from, ..self }
+    }
+}
+
+impl fmt::Debug for Lines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lines").field("cut", &self.0.state.lock().cut).finish_non_exhaustive()
+    }
+}
+
+impl Lines {
+    pub(super) fn new(chance: Chance, conditions: Arc<Conditions>, record: Record) -> Self {
+        Self(Arc::new(Shared { chance, conditions, record, state: Mutex::default(), changed: Notify::new() }))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.0.state.lock());
+        self.0.changed.notify_waiters();
+    }
+
+    /// Drops all packets between two machines.
+    pub fn cut(&self, one: IpAddr, other: IpAddr) {
+        self.change(|state| state.cut.extend([pair(one, other)]));
+    }
+
+    /// Drops the attempts of `from` to connect to `to`, like a firewall. Open connections go on.
+    pub fn block_dials(&self, from: IpAddr, to: IpAddr) {
+        self.change(|state| state.firewalls.extend([(from, to)]));
+    }
+
+    /// Delays all packets between two machines by `more`.
+    pub fn slow_down(&self, one: IpAddr, other: IpAddr, more: Duration) {
+        self.change(|state| state.slow.extend([(pair(one, other), more)]));
+    }
+
+    /// Breaks the open connections between two machines, with what is on its way.
+    pub fn reset(&self, one: IpAddr, other: IpAddr) {
+        self.change(|state| *state.resets.entry(pair(one, other)).or_default() += 1);
+    }
+
+    /// Leads new connections of `from` to `address` to `instead`: a proxy, or a machine that has got this
+    /// address.
+    pub fn redirect(&self, from: IpAddr, address: SocketAddr, instead: SocketAddr) {
+        self.change(|state| state.redirected.extend([((from, address), instead)]));
+    }
+
+    /// Ends all cuts, firewalls, delays and redirections.
+    pub fn heal(&self) {
+        self.change(|state| {
+            state.cut.clear();
+            state.firewalls.clear();
+            state.slow.clear();
+            state.redirected.clear();
+        });
+    }
+
+    pub(super) fn set_power(&self, machine: IpAddr, is_on: bool) {
+        self.change(|state| {
+            let switches = state.switches.entry(machine).or_default();
+            *switches += u64::from((*switches % 2 == 1) != is_on);
+        });
+    }
+
+    pub(super) fn stop_listening(&self, machine: IpAddr) {
+        self.0.state.lock().listeners.retain(|address, _| address.ip() != machine);
+    }
+
+    pub(super) fn record(&self) -> &Record {
+        &self.0.record
+    }
+
+    pub(super) fn chance(&self) -> &Chance {
+        &self.0.chance
+    }
+
+    /// How long the next packet takes on `way`.
+    pub(super) fn delay(&self, way: Way) -> Duration {
+        let Shared { chance, conditions, state, .. } = &*self.0;
+        let more = state.lock().slow.get(&pair(way.from.0, way.to.0)).copied().unwrap_or_default();
+        // Timers count in milliseconds, so only a packet without any delay arrives in the same one.
+        let usual = chance.micros(0, conditions.latency.as_micros() as u64 + 1_000).as_millis() as u64;
+        Duration::from_millis(usual) + more + RESEND * u32::from(chance.one_in(conditions.lose_one_in))
+    }
+
+    pub(super) fn passage(&self, way: Way) -> Passage {
+        let state = self.0.state.lock();
+        let (ends, switches) = (pair(way.from.0, way.to.0), |machine| state.switches.get(&machine).copied());
+        if switches(way.from.0) != Some(way.from.1) {
+            Passage::Unsent
+        } else if state.resets.get(&ends).copied().unwrap_or(0) != way.resets {
+            Passage::Reset
+        } else if state.cut.contains(&ends) || switches(way.to.0).is_none_or(|switches| switches % 2 == 0) {
+            Passage::Silent
+        } else if switches(way.to.0) != Some(way.to.1) {
+            Passage::Reset
+        } else {
+            Passage::Open
+        }
+    }
+
+    /// Waits until the passage on `way` is not `unwanted`, and returns it.
+    pub(super) async fn other_than(&self, unwanted: Passage, way: Way) -> Passage {
+        loop {
+            let (changed, passage) = (self.0.changed.notified(), self.passage(way));
+            if passage != unwanted {
+                return passage;
+            }
+            changed.await;
+        }
+    }
+
+    fn way(&self, from: IpAddr, to: IpAddr) -> Way {
+        let state = self.0.state.lock();
+        let end = |machine| (machine, state.switches.get(&machine).copied().unwrap_or(0));
+        Way { from: end(from), to: end(to), resets: state.resets.get(&pair(from, to)).copied().unwrap_or(0) }
+    }
+
+    pub(super) async fn connect(
+        self,
+        from: IpAddr,
+        dialled: SocketAddr,
+    ) -> io::Result<Box<dyn SimulatedSocket>> {
+        let (way, to) = loop {
+            let to = self.0.state.lock().redirected.get(&(from, dialled)).copied().unwrap_or(dialled);
+            sleep(self.delay(self.way(from, to.ip()))).await;
+            let way = self.way(from, to.ip());
+            if self.passage(way) == Passage::Open && !self.0.state.lock().firewalls.contains(&(from, to.ip()))
+            {
+                break (way, to);
+            }
+            sleep(DIAL_AGAIN).await;
+        };
+        let (listener, own) = {
+            let mut state = self.0.state.lock();
+            (state.listeners.get(&to).and_then(Weak::upgrade), SocketAddr::new(from, state.next_port()))
+        };
+        let dialler = listener.map(|listener| {
+            let (dialler, accepted) = Socket::pair(&self, way, own, dialled);
+            let mut backlog = listener.backlog.lock();
+            backlog.sockets.push_back(accepted);
+            backlog.wakers.drain(..).for_each(Waker::wake);
+            dialler
+        });
+        sleep(self.delay(way.back())).await;
+        Ok(Box::new(dialler.ok_or(io::ErrorKind::ConnectionRefused)?))
+    }
+
+    pub(super) fn listen(
+        &self,
+        machine: IpAddr,
+        wanted: SocketAddr,
+    ) -> io::Result<Arc<dyn SimulatedListener>> {
+        if wanted.ip() != machine && !wanted.ip().is_unspecified() {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
+        let mut state = self.0.state.lock();
+        let address =
+            SocketAddr::new(machine, if wanted.port() == 0 { state.next_port() } else { wanted.port() });
+        if state.listeners.get(&address).is_some_and(|listener| listener.strong_count() > 0) {
+            return Err(io::ErrorKind::AddrInUse.into());
+        }
+        let listener = Arc::new(Listener { address, backlog: Mutex::default() });
+        state.listeners.insert(address, Arc::downgrade(&listener));
+        Ok(listener)
+    }
+}
+
+impl State {
+    fn next_port(&mut self) -> u16 {
+        self.last_port = (self.last_port + 1) % 20_000;
+        40_000 + self.last_port
+    }
+}
+
+#[derive(Debug)]
+struct Listener {
+    address: SocketAddr,
+    backlog: Mutex<Backlog>,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    sockets: VecDeque<Socket>,
+    wakers: Vec<Waker>,
+}
+
+impl SimulatedListener for Listener {
+    fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<Box<dyn SimulatedSocket>> {
+        let mut backlog = self.backlog.lock();
+        if let Some(socket) = backlog.sockets.pop_front() {
+            return Poll::Ready(Box::new(socket));
+        }
+        if !backlog.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
+            backlog.wakers.push(context.waker().clone());
+        }
+        Poll::Pending
+    }
+}

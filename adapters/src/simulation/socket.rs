@@ -1,0 +1,278 @@
+//! `Socket`: one end of a connection on the simulated lines.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures::future::{Either, select};
+use parking_lot::Mutex;
+use rand::Rng;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::clock::{sleep, sleep_until, virtual_now};
+use super::lines::{Lines, Passage, Way};
+use super::process::start;
+use crate::system::net::SimulatedSocket;
+
+/// How many bytes may be written and not yet read, in each direction.
+const WINDOW_BYTES: usize = 256 << 10;
+
+enum Packet {
+    Data(Bytes),
+    End,
+    Reset,
+}
+
+/// What the kernel of one machine knows of a connection.
+#[derive(Default)]
+struct End {
+    arrived: VecDeque<Bytes>,
+    /// The other side sends nothing more.
+    has_ended: bool,
+    broken: Option<ErrorKind>,
+    /// The program has closed this end.
+    is_closed: bool,
+    resets_on_close: bool,
+    /// Written here, and not yet read at the other end.
+    unread_bytes: usize,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+    watchdog: Option<AbortHandle>,
+}
+
+type SharedEnd = Arc<Mutex<End>>;
+
+fn break_off(end: &SharedEnd, cause: ErrorKind) {
+    let mut end = end.lock();
+    end.broken.get_or_insert(cause);
+    [end.reader.take(), end.writer.take()].into_iter().flatten().for_each(Waker::wake);
+}
+
+pub(super) struct Socket {
+    lines: Lines,
+    way: Way,
+    peer: SocketAddr,
+    own: SharedEnd,
+    other: SharedEnd,
+    /// Each packet with the time of its arrival. `None` after a shutdown.
+    sent: Option<mpsc::UnboundedSender<(Instant, Packet)>>,
+}
+
+impl fmt::Debug for Socket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Socket(to {})", self.peer)
+    }
+}
+
+impl Socket {
+    /// The end that has dialled from `from`, and the one that accepts at `to`.
+    pub(super) fn pair(lines: &Lines, way: Way, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
+        let (dialler, accepter) = (SharedEnd::default(), SharedEnd::default());
+        let socket = |way, peer, own: &SharedEnd, other: &SharedEnd| {
+            let (sent, packets) = mpsc::unbounded_channel();
+            start(lines.record(), carry(lines.clone(), way, packets, own.clone(), other.clone()));
+            Self { lines: lines.clone(), way, peer, own: own.clone(), other: other.clone(), sent: Some(sent) }
+        };
+        (socket(way, to, &dialler, &accepter), socket(way.back(), from, &accepter, &dialler))
+    }
+
+    fn send(&self, packet: Packet) {
+        if let Some(sent) = &self.sent {
+            // If nothing is carried any more, the connection has broken.
+            let _ = sent.send((virtual_now() + self.lines.delay(self.way), packet));
+        }
+    }
+
+    /// Waits until there are bytes to read. Returns `false` at the end of the stream.
+    fn poll_arrived(end: &mut End, context: &Context<'_>) -> Poll<io::Result<bool>> {
+        match end.broken {
+            _ if !end.arrived.is_empty() => Poll::Ready(Ok(true)),
+            _ if end.has_ended => Poll::Ready(Ok(false)),
+            Some(cause) => Poll::Ready(Err(cause.into())),
+            None => {
+                end.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+}
+
+/// Carries the packets of one direction, in their order.
+async fn carry(
+    lines: Lines,
+    way: Way,
+    mut packets: mpsc::UnboundedReceiver<(Instant, Packet)>,
+    from: SharedEnd,
+    to: SharedEnd,
+) {
+    while let Some((due, mut packet)) = packets.recv().await {
+        if due > virtual_now() {
+            sleep_until(due).await;
+        }
+        let was_held_up = lines.passage(way) == Passage::Silent;
+        match lines.other_than(Passage::Silent, way).await {
+            Passage::Open => {}
+            Passage::Reset => return break_off(&from, ErrorKind::ConnectionReset),
+            Passage::Unsent | Passage::Silent => return,
+        }
+        // A kernel that has given the connection up does not send this again.
+        let sender = from.lock();
+        if sender.broken.is_some() || (was_held_up && sender.is_closed && sender.resets_on_close) {
+            packet = Packet::Reset;
+        }
+        drop(sender);
+        let mut end = to.lock();
+        match packet {
+            Packet::Data(_) if end.is_closed || end.broken.is_some() => {
+                drop(end);
+                return break_off(&from, ErrorKind::ConnectionReset);
+            }
+            Packet::Data(bytes) => {
+                lines.record().step(bytes.len());
+                end.arrived.push_back(bytes);
+            }
+            Packet::End => end.has_ended = true,
+            Packet::Reset => {
+                drop(end);
+                return break_off(&to, ErrorKind::ConnectionReset);
+            }
+        }
+        end.reader.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Breaks the connection when the other machine has been silent for too long, or has forgotten it.
+async fn watch(lines: Lines, way: Way, end: SharedEnd, silence: Duration) {
+    loop {
+        lines.other_than(Passage::Open, way).await;
+        let changed = lines.other_than(Passage::Silent, way);
+        match select(pin!(changed), pin!(sleep(silence))).await {
+            Either::Left((Passage::Open, _)) => {}
+            Either::Left((_, next_probe)) => {
+                next_probe.await;
+                return break_off(&end, ErrorKind::ConnectionReset);
+            }
+            Either::Right(_) => return break_off(&end, ErrorKind::TimedOut),
+        }
+    }
+}
+
+impl SimulatedSocket for Socket {
+    fn peer(&self) -> SocketAddr {
+        self.peer
+    }
+
+    fn poll_peek(&self, context: &mut Context<'_>) -> Poll<io::Result<Option<u8>>> {
+        let mut end = self.own.lock();
+        ready!(Self::poll_arrived(&mut end, context))?;
+        Poll::Ready(Ok(end.arrived.front().map(|bytes| bytes[0])))
+    }
+
+    fn break_after(&self, silence: Duration) {
+        let watchdog =
+            start(self.lines.record(), watch(self.lines.clone(), self.way, self.own.clone(), silence));
+        self.own.lock().watchdog.replace(watchdog).inspect(|earlier| earlier.abort());
+    }
+
+    fn reset_on_close(&self) {
+        self.own.lock().resets_on_close = true;
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (mut end, mut read) = (self.own.lock(), 0);
+        ready!(Self::poll_arrived(&mut end, context))?;
+        while let Some(bytes) = end.arrived.front_mut().filter(|_| buffer.remaining() > 0) {
+            let count = bytes.len().min(buffer.remaining());
+            buffer.put_slice(&bytes[..count]);
+            bytes.advance(count);
+            read += count;
+            if bytes.is_empty() {
+                end.arrived.pop_front();
+            }
+        }
+        drop(end);
+        let mut sender = self.other.lock();
+        sender.unread_bytes -= read;
+        sender.writer.take().into_iter().for_each(Waker::wake);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut end = self.own.lock();
+        if let Some(cause) = end.broken.or(self.sent.is_none().then_some(ErrorKind::BrokenPipe)) {
+            return Poll::Ready(Err(cause.into()));
+        }
+        let (room, mut bytes) = (WINDOW_BYTES - end.unread_bytes, Vec::new());
+        if room == 0 {
+            end.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        for slice in slices {
+            bytes.extend_from_slice(&slice[..slice.len().min(room - bytes.len())]);
+        }
+        let (written, mut bytes) = (bytes.len(), Bytes::from(bytes));
+        end.unread_bytes += written;
+        drop(end);
+        // Packets do not end where messages do.
+        if written > 1 && self.lines.chance().one_in(8) {
+            self.send(Packet::Data(
+                bytes.split_to(self.lines.chance().draw(|rng| rng.random_range(1..written))),
+            ));
+        }
+        if written > 0 {
+            self.send(Packet::Data(bytes));
+        }
+        Poll::Ready(Ok(written))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.send(Packet::End);
+        self.sent = None;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let mut end = self.own.lock();
+        end.is_closed = true;
+        end.watchdog.take().inspect(|watchdog| watchdog.abort());
+        // Like Linux, this resets a connection that is closed with unread bytes.
+        let resets = end.resets_on_close || !end.arrived.is_empty();
+        drop(end);
+        self.send(if resets { Packet::Reset } else { Packet::End });
+    }
+}
