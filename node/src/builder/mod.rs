@@ -187,7 +187,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Uses this clock and spawns tasks here, instead of on tokio. Sockets still use tokio.
+    /// Uses this clock and spawns tasks here, instead of on tokio. Connections still use tokio.
     pub fn env(mut self, env: Env) -> Self {
         self.settings.env = Some(env);
         self

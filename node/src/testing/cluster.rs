@@ -1,0 +1,409 @@
+//! `TestCluster`: real nodes and clients on simulated machines.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::simulation::{Conditions, Machine, Program, World, sleep};
+use openraft_client::{App, Client};
+use openraft_core::{Fatal, ServerState};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
+
+use crate::{Node, NodeBuilder, NodeTypes, OfApp};
+
+const PORT: u16 = 7000;
+/// How often a call that waits looks again.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How long it waits before it fails the test.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
+type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
+
+/// A cluster of your [`App`] for tests: real [`Node`]s and [`Client`]s on simulated machines. Needs the feature
+/// `testing`.
+///
+/// The nodes run the code that a server runs, with its log store, snapshot files and HTTP/2. But disks and
+/// lines are in memory, time is virtual, and the seed decides everything that is random. So a minute of a
+/// cluster passes in a moment, and a failure can be repeated. The test must pause tokio's clock.
+///
+/// ```
+/// # use openraft_node::{App, Consistency, LogId, TestCluster};
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl App for Counter {
+/// #     type Command = u64;
+/// #     type Reply = u64;
+/// #     type Query = ();
+/// #     type Answer = u64;
+/// #     fn apply(&mut self, _: LogId<u64>, add: &u64) -> u64 { self.0 += add; self.0 }
+/// #     fn query(&self, _: ()) -> u64 { self.0 }
+/// # }
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// let cluster = TestCluster::<Counter>::start(3, 42).await;
+/// let client = cluster.client();
+/// client.write(5).await.unwrap();
+/// let leader = cluster.leader().await;
+/// cluster.crash(leader);
+/// assert_eq!(client.write(2).await, Ok(7));
+/// cluster.restart(leader).await.unwrap();
+/// let read = cluster.on(leader, async |node| node.read((), Consistency::Linearizable).await);
+/// assert_eq!(read.await, Ok(Ok(7)));
+/// # }
+/// ```
+///
+/// The handle is cheap to clone. An id that it has not seen gets a new machine. Its limits:
+///
+/// - What your own code does with files, sockets, threads or `tokio::spawn` is not simulated, and outlives a
+///   crash.
+/// - Only one thread runs at a time. If `apply` or `query` blocks until the test does something, the test
+///   hangs.
+/// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them no
+///   certificates: any other one dials the real network. Run tools such as `Examination::read` in a program of
+///   a [`machine`](Self::machine), or they use the real disk.
+///
+/// # Panics
+/// When the last handle is dropped, if a task of a node has panicked.
+pub struct TestCluster<A: App>(Arc<Machines<A>>);
+
+struct Machines<A: App> {
+    world: World,
+    founders: Vec<(u64, String)>,
+    build: Build<A>,
+    nodes: Mutex<BTreeMap<u64, Place<A>>>,
+    clients: Machine,
+}
+
+/// The machine of one node.
+struct Place<A: App> {
+    machine: Machine,
+    /// Whether the node is started with `join`, and not with the list of the founders.
+    joins: bool,
+    life: Arc<Life<A>>,
+}
+
+/// One run of a node's program.
+struct Life<A: App> {
+    node: Mutex<Option<Node<A>>>,
+    /// Why it has ended by itself.
+    cause: Mutex<Option<String>>,
+    terminate: Notify,
+}
+
+/// A node does not run.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("node {id} does not run{}", .cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
+#[non_exhaustive]
+pub struct NodeDown {
+    /// The node.
+    pub id: u64,
+    /// Why it could not start, or has stopped by itself. `None` if the test has stopped it, or it is starting.
+    pub cause: Option<String>,
+}
+
+impl<A: App> Clone for TestCluster<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<A: App> fmt::Debug for TestCluster<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TestCluster").field(&self.ids()).finish()
+    }
+}
+
+impl<A: App> TestCluster<A> {
+    /// The directory of each node, on the disk of its machine.
+    pub const DIRECTORY: &str = "/simulated/node";
+
+    /// Starts the nodes 1 to `nodes`, which serve clients, and waits until all are ready.
+    ///
+    /// # Panics
+    /// If tokio's clock is not paused, or a node cannot start.
+    pub async fn start(nodes: u64, seed: u64) -> Self
+    where
+        A::Query: DeserializeOwned,
+        A::Answer: Serialize,
+    {
+        Self::start_with(nodes, seed, |_, builder| builder.serve_clients()).await
+    }
+
+    /// Like [`start`](Self::start). At each start of a node, `build` gets its id and its builder, which has the
+    /// directory and the addresses already.
+    ///
+    /// # Panics
+    /// Like [`start`](Self::start).
+    pub async fn start_with(
+        nodes: u64,
+        seed: u64,
+        build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
+    ) -> Self {
+        let cluster = Self::new(World::new(seed, Conditions::default()), 1..=nodes, build);
+        (1..=nodes).for_each(|id| cluster.launch(id));
+        for id in 1..=nodes {
+            cluster.started(id).await.unwrap_or_else(|down| panic!("{down}"));
+            let ready = cluster.until("ready", || cluster.look(id, |node| node.status().leader).ok()?);
+            ready.await;
+        }
+        cluster
+    }
+
+    /// Machines in `world` for the nodes that will form a cluster. Nothing runs yet. For tests that set their
+    /// own [`Conditions`], prepare disks, or have several clusters.
+    pub fn new(
+        world: World,
+        founders: impl IntoIterator<Item = u64>,
+        build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
+    ) -> Self {
+        let nodes: BTreeMap<_, _> = founders.into_iter().map(|id| (id, Place::new(&world, false))).collect();
+        let founders = nodes.iter().map(|(id, place)| (*id, place.address().to_string())).collect();
+        let (build, nodes, clients) = (Arc::new(build), Mutex::new(nodes), world.machine());
+        Self(Arc::new(Machines { world, founders, build, nodes, clients }))
+    }
+
+    /// A new client that knows the addresses of all nodes. It runs on a machine that no partition affects.
+    pub fn client(&self) -> Client<A> {
+        self.client_of(self.ids())
+    }
+
+    /// A new client that knows the addresses of these nodes.
+    pub fn client_of(&self, ids: impl IntoIterator<Item = u64>) -> Client<A> {
+        let addresses: Vec<_> = ids.into_iter().map(|id| self.address(id).to_string()).collect();
+        let program = self.0.clients.program().unwrap_or_else(|| self.0.clients.start());
+        program.call(|| Client::connect(addresses))
+    }
+
+    /// Runs `work` in the program of a node, and returns its result. Do not keep the handle that it gets.
+    ///
+    /// # Errors
+    /// If the node does not run or ends first, and if `work` panics.
+    pub async fn on<T, F>(&self, id: u64, work: impl FnOnce(Node<A>) -> F) -> Result<T, NodeDown>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let (program, node) = self.running(id)?;
+        program.run(program.call(|| work(node))).await.ok_or_else(|| self.down(id))
+    }
+
+    /// Calls `look` with a node at once, even if that is paused.
+    ///
+    /// # Errors
+    /// If the node does not run.
+    pub fn look<T>(&self, id: u64, look: impl FnOnce(&Node<A>) -> T) -> Result<T, NodeDown> {
+        let (program, node) = self.running(id)?;
+        Ok(program.call(move || look(&node)))
+    }
+
+    /// Waits until a node leads, and no running node is in a later term. Returns its id.
+    ///
+    /// # Panics
+    /// If none does within five minutes.
+    pub async fn leader(&self) -> u64 {
+        let standing = |node: &Node<A>| {
+            let metrics = node.raft().metrics().borrow().clone();
+            (metrics.vote.term, metrics.state == ServerState::Leader, metrics.id)
+        };
+        let leader = || match self.ids().into_iter().filter_map(|id| self.look(id, standing).ok()).max()? {
+            (_, true, id) => Some(id),
+            _ => None,
+        };
+        self.until("led", leader).await
+    }
+
+    /// Cuts the power of a node. Its disk keeps any part of what was not synced.
+    pub fn crash(&self, id: u64) {
+        self.machine(id).cut_power();
+    }
+
+    /// Stops a node in order, and waits until it has ended.
+    ///
+    /// # Panics
+    /// If it does not end within five minutes.
+    pub async fn shutdown(&self, id: u64) {
+        self.with_place(id, |place| place.life.terminate.notify_one());
+        let program = self.machine(id).program();
+        self.until("shut down", || program.as_ref().is_none_or(Program::has_ended).then_some(())).await;
+    }
+
+    /// Starts a node again on its disk, and waits until it answers. If it runs, it is killed first.
+    ///
+    /// # Errors
+    /// If it cannot start.
+    ///
+    /// # Panics
+    /// If the start does not end within five minutes.
+    pub async fn restart(&self, id: u64) -> Result<(), NodeDown> {
+        self.launch(id);
+        self.started(id).await
+    }
+
+    /// Starts a node that asks the others to let it join. Any id that the cluster has not had gets a new machine.
+    ///
+    /// # Errors
+    /// Like [`restart`](Self::restart).
+    pub async fn join(&self, id: u64) -> Result<(), NodeDown> {
+        self.set_joins(id, true);
+        self.restart(id).await
+    }
+
+    /// Sets whether a node is started with [`join`](NodeBuilder::join) from now on, or with the list of the
+    /// founders.
+    pub fn set_joins(&self, id: u64, joins: bool) {
+        self.with_place(id, |place| place.joins = joins);
+    }
+
+    /// Cuts the lines between these nodes and all others.
+    pub fn partition(&self, side: &[u64]) {
+        for other in self.ids().into_iter().filter(|id| !side.contains(id)) {
+            for id in side {
+                self.0.world.lines().cut(self.address(*id).ip(), self.address(other).ip());
+            }
+        }
+    }
+
+    /// Repairs all lines.
+    pub fn heal(&self) {
+        self.0.world.lines().heal();
+    }
+
+    /// The ids of all nodes that have a machine.
+    pub fn ids(&self) -> Vec<u64> {
+        self.0.nodes.lock().keys().copied().collect()
+    }
+
+    /// The address of a node.
+    pub fn address(&self, id: u64) -> SocketAddr {
+        self.with_place(id, |place| place.address())
+    }
+
+    /// The machine of a node: kill or pause its program, or damage its disk.
+    pub fn machine(&self, id: u64) -> Machine {
+        self.with_place(id, |place| place.machine.clone())
+    }
+
+    /// The lines between all machines, and a digest of what has happened.
+    pub fn world(&self) -> &World {
+        &self.0.world
+    }
+
+    /// Like [`restart`](Self::restart), but does not wait.
+    pub fn launch(&self, id: u64) {
+        let others = self.ids().into_iter().filter(|other| *other != id);
+        let others: Vec<_> = others.map(|other| self.address(other).to_string()).collect();
+        let life = Arc::new(Life::new());
+        let (machine, address, joins) = self.with_place(id, |place| {
+            place.life = life.clone();
+            (place.machine.clone(), place.address().to_string(), place.joins)
+        });
+        let (founders, build, program) = (self.0.founders.clone(), self.0.build.clone(), machine.start());
+        let builder = move || {
+            let builder = Node::<A>::builder(id, Self::DIRECTORY).listen(address.clone());
+            build(id, if joins { builder.join(others.clone()) } else { builder.cluster(founders.clone()) })
+        };
+        let of_task = program.clone();
+        program.env().spawn("main", async move {
+            let cause = Box::pin(life.serve(builder)).await;
+            *life.cause.lock() = cause;
+            of_task.kill();
+        });
+    }
+
+    async fn started(&self, id: u64) -> Result<(), NodeDown> {
+        let started = || match self.look(id, |_| ()) {
+            Err(_) if self.machine(id).program().is_some() => None,
+            started => Some(started),
+        };
+        self.until("started", started).await
+    }
+
+    async fn until<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+        let end = self.0.world.age() + PATIENCE;
+        loop {
+            if let Some(found) = found() {
+                return found;
+            }
+            assert!(self.0.world.age() < end, "the cluster or a node is not {what} after {PATIENCE:?}");
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn running(&self, id: u64) -> Result<(Program, Node<A>), NodeDown> {
+        let found =
+            self.with_place(id, |place| Some((place.machine.program()?, place.life.node.lock().clone()?)));
+        found.ok_or_else(|| self.down(id))
+    }
+
+    fn down(&self, id: u64) -> NodeDown {
+        NodeDown { id, cause: self.with_place(id, |place| place.life.cause.lock().clone()) }
+    }
+
+    fn with_place<T>(&self, id: u64, work: impl FnOnce(&mut Place<A>) -> T) -> T {
+        work(self.0.nodes.lock().entry(id).or_insert_with(|| Place::new(&self.0.world, true)))
+    }
+}
+
+impl<A: App> Place<A> {
+    fn new(world: &World, joins: bool) -> Self {
+        Self { machine: world.machine(), joins, life: Arc::new(Life::new()) }
+    }
+
+    fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.machine.address(), PORT)
+    }
+}
+
+impl<A: App> Life<A> {
+    fn new() -> Self {
+        Self { node: Mutex::new(None), cause: Mutex::new(None), terminate: Notify::new() }
+    }
+
+    /// Does what the program of a server does. Returns why the node has ended, unless it was told to.
+    async fn serve(&self, builder: impl Fn() -> Builder<A>) -> Option<String> {
+        /// Drops the node in its own program, also if that is killed.
+        struct Shown<'a, A: App>(&'a Life<A>);
+        impl<A: App> Drop for Shown<'_, A> {
+            fn drop(&mut self) {
+                let node = self.0.node.lock().take();
+                drop(node);
+            }
+        }
+        loop {
+            let node = tokio::select! {
+                biased;
+                () = self.terminate.notified() => return None,
+                started = builder().start() => match started {
+                    Ok(node) => node,
+                    Err(error) => return Some(error.to_string()),
+                },
+            };
+            *self.node.lock() = Some(node.clone());
+            let _shown = Shown(self);
+            let is_told_to_end = tokio::select! {
+                biased;
+                () = self.terminate.notified() => true,
+                _ = node.stopped() => false,
+            };
+            match node.shutdown().await {
+                Err(Fatal::Replaced) if !is_told_to_end => {}
+                ended => return ended.err().map(|fatal| fatal.to_string()),
+            }
+        }
+    }
+}
+
+impl<A: App> Drop for Machines<A> {
+    fn drop(&mut self) {
+        self.clients.kill();
+        self.nodes.lock().values().for_each(|place| place.machine.kill());
+        let panics = self.world.take_panics();
+        assert!(panics.is_empty() || std::thread::panicking(), "tasks have panicked: {panics:?}");
+    }
+}
