@@ -4,13 +4,14 @@
 //! The order matters. A leader whose port is closed still sends heartbeats, so nobody else is elected, and
 //! nobody can pass a write on to it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt, stream};
-use openraft_core::Fatal;
+use openraft_core::{Fatal, ReadPolicy};
 
 use super::replica::Replica;
 use super::{Phase, ServerTask};
@@ -72,12 +73,25 @@ impl Replica {
         if !led.is_empty() {
             self.dial_successors().await;
         }
-        let transfers: Vec<_> = led.into_iter().map(|raft| self.hand_over(raft).boxed()).collect();
+        let transfers: Vec<_> = led.iter().map(|raft| self.hand_over(raft.clone()).boxed()).collect();
         stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
+        self.await_entries_of_successors(led).await;
     }
 
-    /// Also waits until the next leader has connected to this node, whose last requests need to hear what is
-    /// committed.
+    /// The last requests need the entries of the next leaders. These come on another connection than
+    /// heartbeats do, and soon no connection is accepted any more. All groups share it, so one read for each
+    /// successor shows that it is open.
+    async fn await_entries_of_successors(&self, handed_over: Vec<Arc<dyn AnyRaft>>) {
+        let following = handed_over.into_iter().filter(|raft| raft.metrics().follows());
+        let by_leader: BTreeMap<_, _> = following.map(|raft| (raft.metrics().current_leader, raft)).collect();
+        let reads: Vec<_> =
+            by_leader.values().map(|raft| raft.ensure_linearizable(ReadPolicy::Follower)).collect();
+        let within = Duration::from_millis(self.host.config.election_timeout_max_ms);
+        // If a read fails, those requests may fail too.
+        let _ = self.host.env.timeout(within, join_all(reads)).await;
+    }
+
+    /// Also waits until this node has heard from the next leader.
     async fn hand_over(&self, raft: Arc<dyn AnyRaft>) {
         if let Err(error) = raft.transfer_leader(None).await {
             return tracing::debug!(replica = %raft.replica(), %error, "the leadership is not handed over");
