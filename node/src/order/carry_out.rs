@@ -19,6 +19,11 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::members::sets::named;
 
+/// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
+/// only about once a second, so one that has just come back may be ready before the leader knows it.
+const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
+const SILENCE_PAUSE: Duration = Duration::from_millis(50);
+
 /// Carries `order` out here, if this node leads, in about `within`.
 pub(crate) async fn carry_out(
     raft: &dyn AnyRaft,
@@ -50,7 +55,7 @@ pub(crate) async fn carry_out(
         Order::SetTokenRequired(required) => {
             require_token::carry_out(raft, host, required, within).boxed().await
         }
-        Order::Transfer(to) => transfer(raft, to).await,
+        Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),
             Ok(Err(reason)) => Outcome::NotTaken(reason),
@@ -61,12 +66,31 @@ pub(crate) async fn carry_out(
             "the cluster is new, and its leader is raising the version by itself".to_owned(),
         ),
         Order::RaiseVersion(to) => {
-            let raised = env.timeout(within, raft.raise_version(to)).await;
+            let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
+            let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();
+            let raised = env.timeout(within, raising).await;
             match changed(raised, within) {
                 Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
                 Err(outcome) => outcome,
             }
         }
+    }
+}
+
+/// Repeats `attempt` for a moment while it is refused only because a member does not answer.
+async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
+    env: &Env,
+    within: Duration,
+    attempt: impl Fn() -> F,
+    is_silence: impl Fn(&R) -> bool,
+) -> Result<T, CallError<R>> {
+    let end = env.now() + SILENCE_GRACE.min(within / 2);
+    loop {
+        match attempt().await {
+            Err(CallError::Refused(refused)) if is_silence(&refused) && env.now() + SILENCE_PAUSE < end => {}
+            result => return result,
+        }
+        env.sleep(SILENCE_PAUSE).await;
     }
 }
 
@@ -128,12 +152,15 @@ fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
     }
 }
 
-async fn transfer(raft: &dyn AnyRaft, to: Option<u64>) -> Outcome {
+async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Duration) -> Outcome {
     let me = raft.replica().node_id;
     if raft.metrics().leads() && to == Some(me) {
         return Outcome::done(&me);
     }
-    match raft.transfer_leader(to).await {
+    let voters = raft.metrics().membership.membership.voter_ids();
+    let has_target = voters.iter().any(|voter| *voter != me && to.is_none_or(|to| to == *voter));
+    let is_silence = |refused: &TransferRefused<u64>| has_target && *refused == TransferRefused::NoTarget;
+    match despite_silence(env, within, || raft.transfer_leader(to), is_silence).await {
         Ok(()) => Outcome::done(&me),
         Err(CallError::Refused(TransferRefused::NoTarget)) => {
             Outcome::Refused(why_no_target(raft.metrics().membership.membership.voter_ids(), me, to))
