@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
-use openraft_engine::LogIdOptionExt;
+use openraft_engine::{LogIdOptionExt, SavedVote};
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use crate::app::pipe::CHUNK_BYTES;
 use crate::offline::any_types::Store;
 use crate::offline::examination::reading::{examine, has_ended};
+use crate::parts::GROUP;
 
 /// Leaves each group of `store` with a state that has no gap, or removes it.
 pub(super) async fn carry_out(
@@ -16,6 +17,11 @@ pub(super) async fn carry_out(
     store: &Store,
     sources: &[Store],
 ) -> Result<(), StorageError> {
+    if plan.keeps_contradiction() && !store.is_recovering() {
+        let log = store.log(GROUP);
+        let vote = SavedVote::contradicted(log.log_state().await?.vote.vote);
+        flushed(|io| log.save_vote(vote, io)).await?;
+    }
     if plan.sets_back() && !store.is_recovering() {
         // If the recovery ends early, the node must not count in its old cluster with fewer entries than it
         // has acknowledged.

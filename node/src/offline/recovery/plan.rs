@@ -24,6 +24,8 @@ pub(super) struct RecoveryPlan {
     sources: Vec<PathBuf>,
     /// Whether the directory had lost something before: the end of its log, a vote, or records.
     is_incomplete: bool,
+    /// Whether a source may be of another history, and no other source continues the logs.
+    is_contradicted: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -87,6 +89,8 @@ impl RecoveryPlan {
             groups: own.groups.iter().map(group_plan).collect(),
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
             is_incomplete: own.is_incomplete(),
+            is_contradicted: !continuing.contains(&true)
+                && sources.iter().any(|other| own.contradicts(other)),
         }
     }
 
@@ -123,6 +127,13 @@ impl RecoveryPlan {
     pub(super) fn sets_back(&self) -> bool {
         let removes_only_copy = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
         self.gives_up() || self.groups.values().any(removes_only_copy)
+    }
+
+    /// Whether the directory must be marked as contradicted first. Its changes may erase the entries that show
+    /// a contradiction, and a plan after an interruption would then continue its logs from the other history.
+    /// The mark bars all sources from that, so it is left out if this plan needs one for it.
+    pub(super) fn keeps_contradiction(&self) -> bool {
+        self.is_contradicted && (self.is_incomplete || self.sets_back())
     }
 
     /// The directories from which something is taken.

@@ -175,6 +175,16 @@ async fn a_directory_without_its_log_asks_the_members_that_its_source_knows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_that_fails_keeps_a_sound_snapshot_and_the_mark_of_a_contradiction() {
+    fail_beside_a_contradiction_in("damaged").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_notes_that_a_source_contradicts_before_it_cuts_anything() {
+    fail_beside_a_contradiction_in("source").await;
+}
+
+/// `marked` is the directory that shows the contradiction: "damaged" or "source".
+async fn fail_beside_a_contradiction_in(marked: &str) {
     use openraft_adapters::flushed;
     openraft_adapters::declare_raft_types!(T: D = String);
     let root = tempfile::tempdir().unwrap();
@@ -190,7 +200,7 @@ async fn a_recovery_that_fails_keeps_a_sound_snapshot_and_the_mark_of_a_contradi
     }
     end(nodes).await;
     {
-        let store = openraft_storage_sled::SledStore::<T>::open_existing(&dir).unwrap();
+        let store = openraft_storage_sled::SledStore::<T>::open_existing(&root.path().join(marked)).unwrap();
         let log = store.log(0);
         let vote = openraft_engine::SavedVote::contradicted(log.log_state().await.unwrap().vote.vote);
         flushed(|io| log.save_vote(vote, io)).await.unwrap();
