@@ -1,0 +1,241 @@
+//! The clients: they write and read, and note each call with its outcome.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::api::Effect;
+use openraft_node::{Client, ClientSession, Consistency, Node, WriteError};
+use openraft_simulation::history::{Op, Operation, Outcome};
+
+use crate::ledger::{Ballast, Ledger, Write, Written};
+use crate::meetings::Event;
+use crate::scene::{Scene, ask, group_of};
+
+/// Few, so that clients often use the same one.
+const KEYS: u64 = 3;
+/// How often a write in a session is sent at most.
+const ATTEMPTS: u32 = 4;
+/// Each group has clients in some of these periods, and can rest in the others.
+const PERIOD: Duration = Duration::from_secs(8);
+
+/// What has become of a write.
+enum Fate {
+    /// With its reply, unless that is no longer kept.
+    Applied(Option<Written>),
+    Refused,
+    Unknown,
+}
+
+impl Fate {
+    fn of(result: &Result<Written, WriteError>) -> Self {
+        match result.as_ref().map_err(|error| error.code().effect()) {
+            Ok(written) => Self::Applied(Some(*written)),
+            Err(Effect::Done) => Self::Applied(None),
+            Err(Effect::NotTaken | Effect::Overloaded | Effect::Refused) => Self::Refused,
+            Err(_) => Self::Unknown,
+        }
+    }
+}
+
+struct User {
+    scene: Scene,
+    id: u64,
+    /// For the group 0. The other groups are reached through a node, as a route of the application does.
+    client: Client<Ledger>,
+    sessions: BTreeMap<u64, ClientSession>,
+    /// The last value that it has seen, by group and key.
+    seen: BTreeMap<(u64, u8), Option<u64>>,
+}
+
+/// Runs one client for ever.
+pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
+    let client = scene.cluster.client_of(scene.members());
+    let mut user =
+        User { scene: scene.clone(), id, client, sessions: BTreeMap::new(), seen: BTreeMap::new() };
+    loop {
+        sleep(scene.millis(1, 250)).await;
+        let period = scene.now().as_secs() / PERIOD.as_secs();
+        let is_busy =
+            |group: &u64| (seed ^ (group << 8) ^ period).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62 > 0;
+        let Some(group) = scene.pick(scene.groups().into_iter().filter(is_busy)) else { continue };
+        if scene.chance.one_in(40) {
+            user.client = scene.cluster.client_of(scene.members());
+        }
+        let key = scene.below(KEYS) as u8;
+        if scene.chance.one_in(3) { user.read(group, key).await } else { user.write(group, key).await }
+    }
+}
+
+impl User {
+    /// A node that runs a replica of `group`, whether it should or not.
+    fn node_for(&self, group: u64) -> Option<u64> {
+        let (scene, twin) = (&self.scene, self.scene.book().twin);
+        let has_replica = |node: &Node<Ledger>| group == 0 || node.groups().get(group).is_some();
+        let serves =
+            |id: &u64| twin != Some((group, *id)) && scene.cluster.look(*id, has_replica) == Ok(true);
+        scene.pick(scene.members().into_iter().filter(serves))
+    }
+
+    /// The time of a call or a return. It is later than all earlier ones.
+    fn instant(&self) -> u64 {
+        let mut book = self.scene.book();
+        book.instant = (self.scene.now().as_nanos() as u64).max(book.instant + 1);
+        book.instant
+    }
+
+    /// Notes the call of an operation whose outcome is unknown so far. Returns its place in the history.
+    fn call(&self, op: Op, group: u64, key: u8, write: Option<&Write>) -> usize {
+        let operation = Operation {
+            client: self.id,
+            op,
+            key: format!("key {key} of the group {group}"),
+            value: write.map(|write| write.name.to_string()),
+            expect: write.and_then(|write| write.expect?).map(|name| name.to_string()),
+            call_ns: self.instant(),
+            return_ns: None,
+            outcome: Outcome::Unknown,
+            read: None,
+        };
+        let mut book = self.scene.book();
+        book.groups.entry(group).and_modify(|group| group.last_used = self.scene.now());
+        book.history.push(operation);
+        book.history.len() - 1
+    }
+
+    fn finish(&self, at: usize, outcome: Outcome, read: Option<Option<u64>>) {
+        let now = self.instant();
+        let operation = &mut self.scene.book().history[at];
+        (operation.return_ns, operation.outcome) = (Some(now), outcome);
+        if let Some(read) = read {
+            // A write whose condition has failed has changed nothing, and has returned the value.
+            (operation.op, operation.value, operation.expect) = (Op::Get, None, None);
+            operation.read = read.map(|name| name.to_string());
+        }
+    }
+
+    async fn read(&mut self, group: u64, key: u8) {
+        let scene = self.scene.clone();
+        let by_lease = scene.settings.config.lease_reads && scene.chance.one_in(2);
+        let consistency = if by_lease { Consistency::Lease } else { Consistency::Linearizable };
+        let Some(id) = self.node_for(group) else { return };
+        let at = self.call(Op::Get, group, key, None);
+        let read = async move |node: Node<Ledger>| match group {
+            0 => node.read(key, consistency).await.map_err(|error| error.to_string()),
+            _ => group_of(&node, group)?.read(key, consistency).await.map_err(|error| error.to_string()),
+        };
+        let found = match group == 0 && scene.chance.one_in(2) {
+            true => self.client.read(key, consistency).await.ok(),
+            false => ask(&scene.cluster, id, read).await.ok(),
+        };
+        self.finish(at, if found.is_some() { Outcome::Ok } else { Outcome::Fail }, found);
+        self.seen.extend(found.map(|found| ((group, key), found)));
+    }
+
+    async fn write(&mut self, group: u64, key: u8) {
+        let scene = self.scene.clone();
+        let expect = scene.chance.one_in(3).then(|| self.seen.get(&(group, key)).copied().flatten());
+        let bytes = scene.below(if scene.chance.one_in(scene.settings.heavy_one_in) { 90_000 } else { 600 });
+        let write = Write { key, expect, ballast: Ballast("x".repeat(bytes as usize)), ..scene.new_write() };
+        let (name, op) = (write.name, if expect.is_some() { Op::Cas } else { Op::Put });
+        let at = self.call(op, group, key, Some(&write));
+        let fate = match scene.below(3) {
+            0 if group == 0 => Fate::of(&self.client.write(write).await),
+            1 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
+            _ => self.write_in_session(group, write).await,
+        };
+        match fate {
+            Fate::Applied(Some(Written { found, .. }))
+                if expect.is_some_and(|expected| expected != found) =>
+            {
+                self.finish(at, Outcome::Ok, Some(found));
+                self.seen.insert((group, key), found);
+            }
+            // Without the reply, it is not known whether the condition has held.
+            Fate::Applied(None) if expect.is_some() => {}
+            Fate::Applied(_) => {
+                self.finish(at, Outcome::Ok, None);
+                self.seen.insert((group, key), Some(name));
+            }
+            Fate::Refused => self.finish(at, Outcome::Fail, None),
+            Fate::Unknown => scene.count(Event::UnknownOutcome, group),
+        }
+        self.note(group, name, &fate);
+    }
+
+    fn note(&self, group: u64, name: u64, fate: &Fate) {
+        let compared = self.scene.book().groups.get_mut(&group).map(|known| match fate {
+            Fate::Applied(written) => {
+                known.acknowledged.insert(name);
+                written.map_or(Ok(()), |written| known.compare(written.position))
+            }
+            Fate::Refused => {
+                known.refused.insert(name);
+                Ok(())
+            }
+            Fate::Unknown => Ok(()),
+        });
+        if let Some(Err(what)) = compared {
+            self.scene.fail(format!("in the group {group}, the reply to the write {name} shows {what}"));
+        }
+        if let Fate::Applied(_) = fate {
+            self.scene.count(Event::Acknowledgement, group);
+        }
+    }
+
+    /// Gives a write to some node. `None` if that ends before it answers.
+    async fn send(
+        &self,
+        group: u64,
+        session: Option<ClientSession>,
+        write: Write,
+    ) -> Option<Result<Written, WriteError>> {
+        let not_written = |reason| WriteError::NotWritten { reason };
+        let Some(id) = self.node_for(group) else { return Some(Err(not_written("no node".to_owned()))) };
+        let work = async move |node: Node<Ledger>| match (group, session) {
+            (0, None) => node.write(write).await,
+            (0, Some(session)) => node.write_in_session(session, write).await,
+            (_, None) => group_of(&node, group).map_err(not_written)?.write(write).await,
+            (_, Some(session)) => {
+                group_of(&node, group).map_err(not_written)?.write_in_session(session, write).await
+            }
+        };
+        self.scene.cluster.on(id, work).await.ok()
+    }
+
+    /// Repeats a write on other nodes while its outcome is unknown.
+    async fn write_in_session(&mut self, group: u64, write: Write) -> Fate {
+        let Some(mut session) = self.session(group).await else { return Fate::Refused };
+        session.sequence += 1;
+        let mut in_doubt = false;
+        for _ in 0..ATTEMPTS {
+            let result = self.send(group, Some(session), write.clone()).await;
+            match result.as_ref().map_or(Fate::Unknown, Fate::of) {
+                Fate::Unknown => in_doubt = true,
+                Fate::Refused if in_doubt => {}
+                Fate::Refused if matches!(result, Some(Err(WriteError::SessionOver { .. }))) => {
+                    return Fate::Refused;
+                }
+                fate => {
+                    if in_doubt {
+                        self.scene.count(Event::RepeatedWrite, group);
+                    }
+                    self.sessions.insert(group, session);
+                    return fate;
+                }
+            }
+        }
+        Fate::Unknown
+    }
+
+    async fn session(&mut self, group: u64) -> Option<ClientSession> {
+        if let Some(session) = self.sessions.remove(&group) {
+            return Some(session);
+        }
+        let open = async move |node: Node<Ledger>| match group {
+            0 => node.open_session().await.map_err(|error| error.to_string()),
+            _ => group_of(&node, group)?.open_session().await.map_err(|error| error.to_string()),
+        };
+        ask(&self.scene.cluster, self.node_for(group)?, open).await.ok()
+    }
+}

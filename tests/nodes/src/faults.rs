@@ -1,0 +1,169 @@
+//! What happens to processes, lines and disks, and passes. None of it destroys what was durable, so the cluster
+//! must bear any number of them at once.
+
+use std::net::IpAddr;
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::ServerState;
+
+use crate::meetings::{During, Event};
+use crate::scene::{SECOND, Scene};
+use crate::{proxy, stranger};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    PowerFailure,
+    /// The power fails at one of the next calls of the disk, so between two steps of a store.
+    PowerFailureAtDisk,
+    PowerFailureEverywhere,
+    Kill,
+    Shutdown,
+    Pause,
+    Partition,
+    CutLine,
+    /// Nobody can dial a node, or it can dial nobody.
+    Firewall,
+    SlowLine,
+    ResetConnections,
+    Proxy,
+    Stranger,
+    StalledDisk,
+    FullDisk,
+    FailingDisk,
+}
+
+impl Fault {
+    pub(crate) const ALL: [Self; 16] = [
+        Self::PowerFailure,
+        Self::PowerFailureAtDisk,
+        Self::PowerFailureEverywhere,
+        Self::Kill,
+        Self::Shutdown,
+        Self::Pause,
+        Self::Partition,
+        Self::CutLine,
+        Self::Firewall,
+        Self::SlowLine,
+        Self::ResetConnections,
+        Self::Proxy,
+        Self::Stranger,
+        Self::StalledDisk,
+        Self::FullDisk,
+        Self::FailingDisk,
+    ];
+}
+
+/// A member, every other time one that leads a group.
+pub(crate) fn victim(scene: &Scene) -> u64 {
+    let (members, group) = (scene.members(), scene.pick(scene.groups()).unwrap_or(0));
+    let leads =
+        |id: &u64| scene.metrics(*id, group).is_some_and(|metrics| metrics.state == ServerState::Leader);
+    let leader = scene.pick(members.iter().copied().filter(leads)).filter(|_| scene.chance.one_in(2));
+    leader.or_else(|| scene.pick(members)).expect("a cluster has members")
+}
+
+/// Causes a fault, and ends it after a while.
+pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
+    let (id, lines) = (victim(&scene), scene.lines());
+    let (machine, address) = (scene.cluster.machine(id), |id| scene.cluster.address(id).ip());
+    let others: Vec<u64> = scene.members().into_iter().filter(|other| *other != id).collect();
+    let other = scene.pick(others.clone()).expect("a cluster has three members");
+    let (long, calls) = (scene.millis(200, 7_000), scene.below(25) as u32);
+    let tell = |what: String| scene.tell(format_args!("{number}: {what}"));
+    match fault {
+        Fault::PowerFailure => {
+            tell(format!("node {id} loses power"));
+            scene.count(Event::PowerFailure, 0);
+            return machine.cut_power();
+        }
+        Fault::PowerFailureAtDisk => {
+            tell(format!("node {id} will lose power after {calls} more calls of its disk"));
+            return machine.disk().cut_power_after(calls);
+        }
+        Fault::PowerFailureEverywhere => {
+            tell("all nodes lose power".to_owned());
+            scene.count(Event::PowerFailure, 0);
+            return scene.members().into_iter().for_each(|id| scene.cluster.crash(id));
+        }
+        Fault::Kill => {
+            tell(format!("node {id} is killed"));
+            return machine.kill();
+        }
+        Fault::Shutdown => {
+            tell(format!("node {id} is shut down"));
+            return scene.cluster.shutdown(id).await;
+        }
+        Fault::Pause => {
+            tell(format!("node {id} is paused for {long:?}"));
+            let Some(program) = machine.program() else { return };
+            program.pause();
+            sleep(long).await;
+            return program.resume();
+        }
+        Fault::ResetConnections => {
+            tell(format!("the connections between the nodes {id} and {other} are reset"));
+            return lines.reset(address(id), address(other));
+        }
+        Fault::StalledDisk => {
+            tell(format!("the disk of node {id} stands still for {long:?}"));
+            return machine.disk().stall(long);
+        }
+        Fault::FullDisk => {
+            tell(format!("the disk of node {id} is full for {long:?}"));
+            scene.lasts(During::FullDisk, long);
+            machine.disk().set_full(true);
+            sleep(long).await;
+            return machine.disk().set_full(false);
+        }
+        Fault::FailingDisk => {
+            tell(format!("the disk of node {id} will fail once, after {calls} more calls"));
+            return machine.disk().fail_after(calls);
+        }
+        Fault::Proxy => return proxy::stand_before(&scene, number, id, 2 * long + SECOND).await,
+        Fault::Stranger => return stranger::take_address(&scene, number, id, 2 * long + SECOND).await,
+        Fault::Partition => {
+            let side = if others.len() > 3 && scene.chance.one_in(2) { vec![id, other] } else { vec![id] };
+            tell(format!("the nodes {side:?} are cut off for {long:?}"));
+            scene.lasts(During::Partition, long);
+            scene.cluster.partition(&side);
+        }
+        Fault::CutLine => {
+            tell(format!("the line between the nodes {id} and {other} is cut for {long:?}"));
+            scene.lasts(During::Partition, long);
+            lines.cut(address(id), address(other));
+        }
+        Fault::Firewall => {
+            let inward = scene.chance.one_in(2);
+            tell(format!("node {id} cannot {} for {long:?}", if inward { "be dialled" } else { "dial" }));
+            for other in others.into_iter().map(address) {
+                let (from, to): (IpAddr, IpAddr) =
+                    if inward { (other, address(id)) } else { (address(id), other) };
+                lines.block_dials(from, to);
+                lines.reset(from, to);
+            }
+        }
+        Fault::SlowLine => {
+            let more = scene.millis(20, 600);
+            tell(format!("the line between the nodes {id} and {other} takes {more:?} more, for {long:?}"));
+            lines.slow_down(address(id), address(other), more);
+        }
+    }
+    sleep(long).await;
+    heal_lines(&scene);
+}
+
+/// Ends all faults of the lines.
+pub(crate) fn heal_lines(scene: &Scene) {
+    scene.tell("all lines work");
+    scene.lasts(During::Partition, Default::default());
+    scene.lines().heal();
+}
+
+/// Ends all faults that last.
+pub(crate) fn heal_all(scene: &Scene) {
+    heal_lines(scene);
+    for id in scene.cluster.ids() {
+        scene.cluster.machine(id).disk().heal();
+        scene.program(id).inspect(|program| program.resume());
+    }
+}

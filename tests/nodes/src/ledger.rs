@@ -1,0 +1,87 @@
+//! `Ledger`: a few registers, with a record of every write that has reached them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use openraft_node::{App, LogId};
+use serde::{Deserialize, Serialize};
+
+/// The application of the simulated nodes. A query asks for the value of a key.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Ledger {
+    /// For each key, the name of the write that has set it, and its ballast.
+    keys: BTreeMap<u8, (u64, Ballast)>,
+    /// The names of all writes that were applied.
+    pub(crate) names: BTreeSet<u64>,
+    pub(crate) position: Position,
+    /// A write that was applied twice.
+    pub(crate) twice: Option<u64>,
+}
+
+/// How far a replica is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The index of the last write.
+    pub(crate) index: u64,
+    /// A hash of all writes up to there, in their order.
+    pub(crate) chain: u64,
+}
+
+/// Text that only fills segments and snapshots.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Ballast(pub(crate) String);
+
+impl fmt::Debug for Ballast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+/// Sets a key to the name of this write, which no other write of the run has.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Write {
+    pub(crate) name: u64,
+    pub(crate) key: u8,
+    /// What the key must hold, if the write has a condition.
+    pub(crate) expect: Option<Option<u64>>,
+    pub(crate) ballast: Ballast,
+}
+
+impl Write {
+    /// Sets the key 0 to `name`.
+    pub fn named(name: u64) -> Self {
+        Self { name, ..Self::default() }
+    }
+}
+
+/// The reply to a [`Write`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Written {
+    /// What the key held before.
+    pub(crate) found: Option<u64>,
+    pub(crate) position: Position,
+}
+
+impl App for Ledger {
+    type Command = Write;
+    type Reply = Written;
+    type Query = u8;
+    type Answer = Option<u64>;
+
+    fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
+        if !self.names.insert(write.name) {
+            self.twice = Some(write.name);
+        }
+        let chain = (self.position.chain.rotate_left(23) ^ write.name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.position = Position { index: log_id.index, chain };
+        let found = self.query(write.key);
+        if write.expect.is_none_or(|expected| expected == found) {
+            self.keys.insert(write.key, (write.name, write.ballast.clone()));
+        }
+        Written { found, position: self.position }
+    }
+
+    fn query(&self, key: u8) -> Option<u64> {
+        self.keys.get(&key).map(|(name, _)| *name)
+    }
+}

@@ -1,0 +1,116 @@
+//! Counts what has happened, and during what, to notice a simulation in which features no longer meet.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::AddAssign;
+
+/// Something that happens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Event {
+    Acknowledgement,
+    UnknownOutcome,
+    RepeatedWrite,
+    PowerFailure,
+    TornWrite,
+    LostName,
+    FailedDiskCall,
+    Election,
+    Repair,
+    Purge,
+    Misfit,
+    Replacement,
+    Join,
+    Leave,
+    Destruction,
+    Twin,
+    Backup,
+    RefusedBackup,
+    Examination,
+    Recovery,
+    InterruptedTool,
+    GatewayTimeout,
+}
+
+/// Something that lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum During {
+    Anything,
+    Groups,
+    /// A node sends a snapshot to another.
+    Transfer,
+    /// The group of the event has had no client for so long that it rests.
+    Rest,
+    /// The operator changes the members of the cluster or of a group.
+    Change,
+    Damage,
+    Partition,
+    FullDisk,
+    Pause,
+    Outage,
+    Stranger,
+}
+
+/// What the seeds of `.ci/run` must reach.
+const REQUIRED: &[(Event, During)] = &[
+    (Event::Acknowledgement, During::Damage),
+    (Event::Acknowledgement, During::FullDisk),
+    (Event::Acknowledgement, During::Stranger),
+    (Event::RepeatedWrite, During::Groups),
+    (Event::UnknownOutcome, During::Partition),
+    (Event::PowerFailure, During::Change),
+    (Event::PowerFailure, During::Damage),
+    (Event::PowerFailure, During::Transfer),
+    (Event::TornWrite, During::Groups),
+    (Event::LostName, During::Anything),
+    (Event::FailedDiskCall, During::Anything),
+    (Event::Election, During::Pause),
+    (Event::Repair, During::Anything),
+    (Event::Purge, During::Damage),
+    (Event::Misfit, During::Groups),
+    (Event::Replacement, During::Groups),
+    (Event::Join, During::Outage),
+    (Event::Leave, During::Rest),
+    (Event::Destruction, During::Anything),
+    (Event::Backup, During::Change),
+    (Event::RefusedBackup, During::Groups),
+    (Event::Examination, During::Damage),
+    (Event::Recovery, During::Groups),
+    (Event::Recovery, During::Damage),
+    (Event::InterruptedTool, During::Anything),
+    (Event::GatewayTimeout, During::Anything),
+];
+
+/// How often each event has happened during each condition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Meetings(BTreeMap<(Event, During), u64>);
+
+impl Meetings {
+    pub(crate) fn count(&mut self, event: Event, during: impl IntoIterator<Item = During>) {
+        during.into_iter().for_each(|during| *self.0.entry((event, during)).or_default() += 1);
+    }
+
+    /// The required pairs that have not met, in words.
+    pub fn lacking(&self) -> Vec<String> {
+        let lacking = REQUIRED.iter().filter(|pair| !self.0.contains_key(pair));
+        lacking.map(|(event, during)| format!("{event:?} during {during:?}")).collect()
+    }
+}
+
+impl AddAssign<&Self> for Meetings {
+    fn add_assign(&mut self, other: &Self) {
+        other.0.iter().for_each(|(pair, count)| *self.0.entry(*pair).or_default() += count);
+    }
+}
+
+/// One line for each event.
+impl fmt::Display for Meetings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs: Vec<_> = self.0.iter().collect();
+        for of_event in pairs.chunk_by(|(one, _), (other, _)| one.0 == other.0) {
+            let counts: Vec<_> =
+                of_event.iter().map(|((_, during), count)| format!("{during:?} {count}")).collect();
+            writeln!(f, "{:?} during: {}", of_event[0].0.0, counts.join(", "))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! The cluster loses machines for good, perhaps a majority. The operator makes a new cluster from the
+//! directories that are left, as `raftctl recover` advises.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use openraft_adapters::simulation::Machine;
+use openraft_node::{Comparison, RecoveryError, Survivor};
+
+use crate::meetings::Event;
+use crate::scene::{Admits, Cluster, Scene, ask, cluster_in, confirmed_state, directory, peek};
+
+/// The writes that a node had applied, by group.
+type Applied = BTreeMap<u64, BTreeSet<u64>>;
+
+fn place(id: u64) -> PathBuf {
+    format!("/survivors/{id}").into()
+}
+
+/// Nothing else may run.
+pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
+    let mut survivors: BTreeSet<_> = scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
+    survivors.extend(scene.pick(scene.sound_holders(0)));
+    survivors.extend(scene.book().damaged);
+    let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, applied_on(scene, *id))).collect();
+    scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
+    scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
+    let workshop = scene.cluster.world().machine();
+    for id in &survivors {
+        scene
+            .cluster
+            .machine(*id)
+            .disk()
+            .copy(directory())
+            .inspect(|copy| workshop.disk().put(&place(*id), copy));
+    }
+    let Some(Advice { id, fill_from, loses_nothing }) = advice(scene, &workshop, &survivors).await? else {
+        let has_state =
+            applied.values().any(|applied| applied.get(&0).is_some_and(|names| !names.is_empty()));
+        return if has_state {
+            Err("no directory can be recovered, although one is sound".to_owned())
+        } else {
+            Ok(())
+        };
+    };
+    scene.tell(format_args!(
+        "node {id} is recovered, and filled from {fill_from:?}; it is advised: {loses_nothing}"
+    ));
+    let recovered =
+        cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Anybody);
+    carry_out(scene, &workshop, id, fill_from, recovered.address(id).to_string()).await?;
+    // What the tool has reported is durable.
+    workshop.cut_power();
+    recovered
+        .machine(id)
+        .disk()
+        .put(directory(), &workshop.disk().copy(&place(id)).ok_or("the directory is gone")?);
+    recovered.restart(id).await.map_err(|down| down.to_string())?;
+    for group in scene.groups() {
+        let kept = applied.iter().filter(|(other, _)| loses_nothing || **other == id);
+        let due: BTreeSet<u64> =
+            kept.flat_map(|(_, applied)| applied.get(&group)).flatten().copied().collect();
+        if !due.is_empty() {
+            let state = scene
+                .until(format!("reading the group {group}"), || confirmed_state(&recovered, id, group))
+                .await;
+            check(scene, id, group, &state, &due)?;
+        }
+    }
+    scene.count(Event::Recovery, 0);
+    grow(scene, &recovered, id).await
+}
+
+/// The recovery makes entries count that were never committed, so the state is not compared with others,
+/// and may have writes that were refused.
+fn check(
+    scene: &Scene,
+    id: u64,
+    group: u64,
+    state: &crate::ledger::Ledger,
+    due: &BTreeSet<u64>,
+) -> Result<(), String> {
+    let checked = crate::book::Group::default().check(state, due);
+    scene.tell(format_args!("the group {group} has {} writes", state.names.len()));
+    checked.map_err(|what| format!("in the group {group}, the recovered node {id} has {what}"))
+}
+
+/// What a sound node has applied is durable on it.
+fn applied_on(scene: &Scene, id: u64) -> Applied {
+    let groups = scene.groups().into_iter().filter(|group| scene.sound_holders(*group).contains(&id));
+    let names = |group| scene.cluster.look(id, |node| peek(node, group, |state| state.names.clone())).ok()?;
+    groups.filter_map(|group| Some((group, names(group)?))).collect()
+}
+
+struct Advice {
+    id: u64,
+    fill_from: Vec<PathBuf>,
+    loses_nothing: bool,
+}
+
+/// The directory that the comparison advises, or else any that can be recovered. `None` if there is none.
+async fn advice(
+    scene: &Scene,
+    workshop: &Machine,
+    survivors: &BTreeSet<u64>,
+) -> Result<Option<Advice>, String> {
+    let mut opened = Vec::new();
+    let program = workshop.start();
+    for id in survivors {
+        match program.run(Survivor::open(place(*id))).await.ok_or("the tool has ended")? {
+            Ok(survivor) => opened.push(survivor),
+            // A node may not have joined yet.
+            Err(error) => scene.tell(format_args!("the directory of node {id} is left out: {error}")),
+        }
+    }
+    let (comparison, ids) =
+        (Comparison::of(&opened), opened.iter().map(|survivor| survivor.id).collect::<Vec<_>>());
+    program.call(|| drop(opened));
+    scene.tell(format_args!("{comparison:?}"));
+    let possible = comparison.choices.iter().enumerate().filter(|(_, choice)| choice.obstacle.is_none());
+    let chosen = comparison.best.or_else(|| scene.pick(possible.map(|(at, _)| at)));
+    Ok(chosen.map(|at| Advice {
+        id: ids[at],
+        fill_from: comparison.choices[at].fill_from.clone(),
+        loses_nothing: comparison.best.is_some(),
+    }))
+}
+
+/// Recovers the directory of node `id`. If the power fails meanwhile, the operator repeats the command.
+async fn carry_out(
+    scene: &Scene,
+    workshop: &Machine,
+    id: u64,
+    fill_from: Vec<PathBuf>,
+    address: String,
+) -> Result<(), String> {
+    let mut is_repeated = false;
+    loop {
+        if scene.chance.one_in(2) {
+            workshop.disk().cut_power_after(scene.below(80) as u32);
+        }
+        let (fill_from, address) = (fill_from.clone(), address.clone());
+        let recover = async move {
+            let mut sources = Vec::new();
+            for dir in fill_from {
+                sources.push(Survivor::open(dir).await?);
+            }
+            Survivor::open(place(id)).await?.prepare(Some(&address), sources).await?.carry_out().await
+        };
+        match workshop.start().run(recover).await {
+            // An earlier attempt was complete.
+            Some(Err(RecoveryError::OnlyVoter { .. })) if is_repeated => return Ok(()),
+            Some(done) => return done.map_err(|error| format!("the recovery of node {id} fails: {error}")),
+            None => {
+                scene.tell("the recovery loses power, and is repeated");
+                scene.count(Event::InterruptedTool, 0);
+            }
+        }
+        is_repeated = true;
+    }
+}
+
+/// A new node joins the recovered one, and gets all that it has.
+async fn grow(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {
+    let due = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await.names;
+    recovered.join(id + 1).await.map_err(|down| down.to_string())?;
+    let write = || {
+        let write = scene.new_write();
+        ask(recovered, id + 1, async |node| node.write(write).await)
+    };
+    scene.until("writing through a new node", write).await;
+    let state = scene.until("reading on a new node", || confirmed_state(recovered, id + 1, 0)).await;
+    check(scene, id + 1, 0, &state, &due)
+}

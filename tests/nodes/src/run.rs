@@ -1,0 +1,148 @@
+//! One run: clients, faults and an operator for a number of steps. Then the faults end, and the cluster must
+//! serve, or is recovered.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft_adapters::Env;
+use openraft_adapters::simulation::sleep;
+use openraft_simulation::sim::{Failure, Options, Report};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::meetings::Meetings;
+use crate::scene::{Running, SECOND, Scene};
+use crate::settings::{Settings, Step};
+use crate::{clients, faults, operator, recovery, supervisor, tools, verdict, watch};
+
+/// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// What happened in a run that did not fail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// Its steps are packets and syncs, and its commits the acknowledged writes of clients.
+    pub report: Report,
+    /// Which features and faults have met.
+    pub meetings: Meetings,
+    /// The virtual time of the run.
+    pub time: Duration,
+}
+
+/// Simulates one cluster of whole nodes, on virtual time and on a tokio runtime of its own.
+///
+/// # Errors
+/// The first violation, with the end of the story that led to it.
+pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime of one thread").block_on(simulate(options))
+}
+
+async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
+    let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
+    let scene = Scene::new(options.seed, Settings::draw(&mut plan));
+    scene.tell(format_args!(
+        "{} nodes, {} groups; {:?}",
+        scene.settings.nodes, scene.settings.groups, scene.settings.steps
+    ));
+    tracing::info!("{:?}", scene.settings);
+    let mut made = BTreeSet::new();
+    let has_failed = async {
+        while !scene.has_failed() {
+            sleep(SECOND / 10).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = has_failed => {}
+        () = play(&scene, options, plan, &mut made).boxed() => verdict::history(&scene),
+    }
+    let world = scene.cluster.world();
+    world.take_panics().first().inspect(|panic| scene.fail(format!("a task has panicked: {panic}")));
+    let book = scene.book();
+    if let Some((step, what)) = book.violation.clone() {
+        let events = book.story[book.story.len().saturating_sub(options.shown)..].to_vec();
+        return Err(Box::new(Failure { seed: options.seed, step, what, events, faults: made }));
+    }
+    let report = Report {
+        steps: world.steps(),
+        faults: made.len() as u64,
+        elections: book.elections,
+        commits: book.groups.values().map(|group| group.acknowledged.len() as u64).sum(),
+        operations: book.history.len() as u64,
+        digest: world.digest(),
+        ..Report::default()
+    };
+    Ok(Outcome { report, meetings: book.meetings.clone(), time: scene.now() })
+}
+
+/// Fails the run if `work` takes too long.
+async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
+    if Env::tokio().timeout(PATIENCE, work).await.is_err() {
+        scene.fail(format!("{what} takes more than {PATIENCE:?} without faults; {}", scene.obstacle.lock()));
+    }
+}
+
+/// `made` gets the numbers of the steps of the plan that are carried out.
+async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut BTreeSet<u64>) {
+    let keepers =
+        [scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone()))];
+    let founding = async {
+        operator::settle(scene, 0).await;
+        for _ in 0..scene.settings.groups {
+            operator::create_group(scene).await;
+        }
+    };
+    in_time(scene, "the founding", founding).await;
+    let client = |id| scene.begin(clients::work(scene.clone(), id, options.seed));
+    let clients: Vec<_> = (1..=scene.settings.clients).map(client).collect();
+    // The operator's task is polled here, so that it can be left alone while the cluster shows that it serves.
+    let (mut task, mut lasting): (Option<BoxFuture<'_, ()>>, Vec<Running>) = (None, Vec::new());
+    let calm_ms = plan.random_range(1_000..5_000);
+    for number in 1.. {
+        let (pause, step) = (
+            plan.random_range(0..calm_ms),
+            *scene.settings.steps.choose(&mut plan).expect("there are steps"),
+        );
+        let operating = async {
+            if let Some(running) = &mut task {
+                running.await;
+                task = None;
+            }
+            std::future::pending::<()>().await;
+        };
+        let _ = Env::tokio().timeout(Duration::from_millis(pause), operating).await;
+        if scene.cluster.world().steps() >= options.steps {
+            break;
+        }
+        match step {
+            _ if !options.faults.has(number) => continue,
+            Step::Task(_) if task.is_some() => continue,
+            Step::Task(next) => task = Some(operator::carry_out(scene, number, next).boxed()),
+            Step::Fault(fault) => lasting.push(scene.begin(faults::cause(scene.clone(), number, fault))),
+            Step::Tool(tool) => lasting.push(scene.begin(tools::call(scene.clone(), number, tool))),
+        }
+        made.insert(number);
+    }
+    drop(lasting);
+    faults::heal_all(scene);
+    if scene.settings.recovers {
+        drop((keepers, clients, task));
+        let recovering = recovery::recover(scene).map(|done| done.unwrap_or_else(|what| scene.fail(what)));
+        return in_time(scene, "the recovery", recovering).await;
+    }
+    drop(clients);
+    // A damaged node is still as it was.
+    if scene.book().damaged.is_some() {
+        scene.tell("the faults end; the cluster must serve without the operator");
+        in_time(scene, "serving beside a damaged node", verdict::all_serve(scene)).await;
+    }
+    scene.tell("the faults have ended; the operator finishes");
+    in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    in_time(scene, "serving", verdict::all_serve(scene)).await;
+    in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
+}

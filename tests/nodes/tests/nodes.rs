@@ -1,0 +1,115 @@
+//! Stories of whole nodes on virtual time, and a few seeds of the simulation.
+
+use std::time::Duration;
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Consistency, Node, TestCluster};
+use openraft_node_simulation::{Ledger, Write, run};
+use openraft_simulation::sim::Options;
+
+type Cluster = TestCluster<Ledger>;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn the_same_seed_gives_the_same_run_and_another_seed_another() {
+    let [first, again, other] = [1, 1, 2].map(|seed| run(&Options::new(seed, 3_000)).unwrap());
+    assert_eq!(first, again);
+    assert_ne!(first.report.digest, other.report.digest);
+    assert!(first.report.commits > 0);
+}
+
+async fn value_on(cluster: &Cluster, id: u64) -> Option<u64> {
+    cluster.on(id, async |node| node.read(0, Consistency::Linearizable).await).await.unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_write_survives_a_power_failure_of_all_nodes() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    (1..=3).for_each(|id| cluster.crash(id));
+    assert!(cluster.look(1, |_| ()).is_err());
+    for id in 1..=3 {
+        cluster.restart(id).await.unwrap();
+    }
+    assert_eq!(value_on(&cluster, 2).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_serves_no_read_and_catches_up_afterwards() {
+    let cluster = Cluster::start(3, 2).await;
+    let old = cluster.leader().await;
+    cluster.partition(&[old]);
+    cluster.client().write(Write::named(7)).await.unwrap();
+    assert_ne!(cluster.leader().await, old);
+    assert!(
+        cluster.on(old, async |node| node.read(0, Consistency::Linearizable).await).await.unwrap().is_err()
+    );
+    cluster.heal();
+    assert_eq!(value_on(&cluster, old).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_joins_and_gets_the_state() {
+    let cluster = Cluster::start(1, 3).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    cluster.join(2).await.unwrap();
+    cluster.on(2, async |node| node.ready().await).await.unwrap().unwrap();
+    assert_eq!(value_on(&cluster, 2).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_start_says_why() {
+    let cluster = Cluster::start(1, 4).await;
+    cluster.shutdown(1).await;
+    cluster.machine(1).disk().cut(&std::path::Path::new(Cluster::DIRECTORY).join("db"), 0);
+    let down = cluster.restart(1).await.unwrap_err();
+    assert!(down.to_string().contains("the file db is empty or gone"), "{down}");
+}
+
+#[tokio::test]
+#[should_panic(expected = "a simulation needs virtual time")]
+async fn a_cluster_refuses_a_clock_that_runs() {
+    Cluster::start(1, 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_moves_to_a_node_that_the_leader_has_not_tried_again_since_it_is_back() {
+    for seed in 0..5 {
+        let cluster = Cluster::start(3, seed).await;
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        cluster.shutdown(follower).await;
+        sleep(5 * SECOND).await;
+        let transfer = async move |node: Node<Ledger>| node.transfer_leader(Some(follower)).await;
+        let refusal = cluster.on(leader, transfer).await.unwrap().unwrap_err();
+        assert!(refusal.to_string().contains("does not answer the leader"), "{refusal}");
+        cluster.restart(follower).await.unwrap();
+        assert_eq!(cluster.on(leader, transfer).await, Ok(Ok(leader)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_shuts_down_leaves_no_client_waiting() {
+    for seed in 0..10 {
+        let cluster = Cluster::start(3, seed).await;
+        let (leader, world) = (cluster.leader().await, cluster.world());
+        let read = async |client: openraft_node::Client<Ledger>, until: Duration| {
+            let mut longest = Duration::ZERO;
+            while world.age() < until {
+                let begun = world.age();
+                client.read(0, Consistency::Linearizable).await.unwrap();
+                longest = longest.max(world.age() - begun);
+            }
+            longest
+        };
+        let stopping = async {
+            sleep(SECOND / 20).await;
+            cluster.shutdown(leader).await;
+        };
+        let ids = [leader, leader % 3 + 1];
+        let readers = (0..3).map(|_| read(cluster.client_of(ids), world.age() + SECOND / 4));
+        let (longest, ()) = futures::join!(futures::future::join_all(readers), stopping);
+        assert!(longest.iter().all(|longest| *longest < SECOND), "seed {seed}: {longest:?}");
+    }
+}
