@@ -75,7 +75,7 @@ fn main() -> ExitCode {
             false => (options(failure.seed), failure),
         };
         failure.events.iter().for_each(|event| eprintln!("  {event}"));
-        eprintln!("BROKEN: {} (seed {}, step {})", failure.what, failure.seed, failure.step);
+        eprintln!("BROKEN: seed {}: {} (step {})", failure.seed, failure.what, failure.step);
         let Options { seed, steps, faults, .. } = options;
         let only = if let Chosen::Only(made) = faults {
             format!(" --only {}", ranges(&made))

@@ -51,6 +51,8 @@ impl Settings {
             clock_drift_ppm: conditions.drift_ppm + 1_000,
             write_timeout_ms: rng.random_range(1_000..4_000),
             read_timeout_ms: 2_000,
+            // No decision may depend on them.
+            metrics_interval_ms: [1, 1, 30, 300][rng.random_range(0..4)],
             snapshot_every_entries: rng.random_bool(0.8).then(|| rng.random_range(10..150)),
             snapshot_keep_entries: rng.random_range(0..30),
             purge_pin_bytes: if rng.random() { rng.random_range(0..20_000) } else { 1 << 30 },

@@ -67,7 +67,10 @@ const LOG: &str = "openraft-log-store";
 const SLED: &str = "openraft-storage-sled";
 const HTTP: &str = "openraft-network-http";
 
-/// The checks, the fastest first; those of the adapters last.
+/// The simulation of whole nodes.
+const NODES: &str = "openraft-node-simulation";
+
+/// The checks, the fastest first; those of the adapters and of whole nodes last.
 pub const CHECKS: &[Check] = &[
     Check {
         name: "engine",
@@ -198,6 +201,28 @@ pub const CHECKS: &[Check] = &[
         limit: Duration::from_secs(300),
         searches: false,
     },
+    Check {
+        name: "nodes",
+        what: "whole nodes on virtual time, `simulate-nodes --seeds 0..100`, until the first violation",
+        runs: &[
+            PROTOCOL[0],
+            PROTOCOL[1],
+            PROTOCOL[2],
+            "adapters/",
+            GROUPS[0],
+            "log-store/",
+            "storage-sled/",
+            "network-http/",
+            "node/",
+        ],
+        programs: &[Program {
+            package: NODES,
+            target: Target::Bin("simulate-nodes"),
+            arguments: &["--seeds", "0..100"],
+        }],
+        limit: Duration::from_secs(1_200),
+        searches: false,
+    },
 ];
 
 const fn unit(package: &'static str, arguments: &'static [&'static str]) -> Program {
@@ -270,7 +295,7 @@ pub struct Executable {
 /// Packages that are named together whenever one of them is built, so that cargo builds what they have in
 /// common with the same features, once.
 const BUILT_TOGETHER: &[&[&str]] =
-    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP]];
+    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP], &[NODES]];
 
 /// Cargo builds a package's binaries, with the same features, whenever it builds one of its integration
 /// tests. This test is built to get the binaries.
@@ -318,15 +343,19 @@ fn build_together(
     programs: &[&Program],
 ) -> Result<Executables, String> {
     let mut cargo = cargo(scratch, &scratch.target);
-    cargo.args(["test", "--no-run", "--locked", "--message-format=json-render-diagnostics"]);
-    // Unlike the tests, the checks simulate many seeds.
-    cargo.args(["--config", "profile.test.package.openraft-simulation.opt-level=2"]);
-    cargo.args(packages.iter().flat_map(|package| ["--package", package]));
-    if programs.iter().any(|program| matches!(program.target, Target::Unit)) {
-        cargo.arg("--lib");
+    if packages == [NODES] {
+        cargo.args(["build", "--profile", "simulation"]);
+    } else {
+        // Unlike the tests, the checks simulate many seeds.
+        cargo.args(["test", "--no-run", "--config", "profile.test.package.openraft-simulation.opt-level=2"]);
+        if programs.iter().any(|program| matches!(program.target, Target::Unit)) {
+            cargo.arg("--lib");
+        }
+        let tests: BTreeSet<&str> = programs.iter().filter_map(|program| program.target.test()).collect();
+        cargo.args(tests.iter().flat_map(|test| ["--test", test]));
     }
-    let tests: BTreeSet<&str> = programs.iter().filter_map(|program| program.target.test()).collect();
-    cargo.args(tests.iter().flat_map(|test| ["--test", test]));
+    cargo.args(["--locked", "--message-format=json-render-diagnostics"]);
+    cargo.args(packages.iter().flat_map(|package| ["--package", package]));
     let output = cargo.output().map_err(|error| format!("{cargo:?}: {error}"))?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());

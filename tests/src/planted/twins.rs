@@ -25,6 +25,7 @@ const CRATES: &[(&str, &str)] = &[
     ("log-store/", "openraft_adapters::engine"),
     ("storage-sled/", "openraft_adapters::engine"),
     ("network-http/", "openraft_engine"),
+    ("node/", "openraft_engine"),
 ];
 
 /// Sources in which defects have their twins.
