@@ -46,7 +46,18 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
         _ => node.raft_node().raise_version(None).await.map(drop).map_err(|error| error.to_string()),
     };
     match tool {
-        Tool::Backup => back_up(&scene, number, id).await,
+        Tool::Backup => {
+            // Like a script that saves the state after each of its changes.
+            let rounds = 1 + scene.below(3);
+            for round in 1..=rounds {
+                let write = scene.new_write();
+                let name = write.name;
+                if ask(&scene.cluster, id, async |node| node.write(write).await).await.is_ok() {
+                    scene.book().groups.entry(0).or_default().acknowledged.insert(name);
+                }
+                back_up(&scene, number, id, round == rounds).await;
+            }
+        }
         Tool::Ready => probe(&scene, id).await,
         Tool::Snapshot | Tool::Transfer | Tool::RaiseVersion => {
             scene.tell(format_args!("{number}: node {id} gets the order {tool:?} for the group {group}"));
@@ -66,9 +77,9 @@ async fn probe(scene: &Scene, id: u64) {
     }
 }
 
-/// Takes a backup, restores it on another machine, and checks that it has every write that was acknowledged
-/// before it was asked for.
-async fn back_up(scene: &Scene, number: u64, id: u64) {
+/// Takes a backup. With `restores`, restores it on another machine, and checks that it has every write that
+/// was acknowledged before it was asked for.
+async fn back_up(scene: &Scene, number: u64, id: u64, restores: bool) {
     scene.tell(format_args!("{number}: a backup is taken from node {id}"));
     let groups_of_node =
         || scene.groups().into_iter().skip(1).filter(|group| scene.sound_holders(*group).contains(&id));
@@ -85,6 +96,9 @@ async fn back_up(scene: &Scene, number: u64, id: u64) {
     scene.count(Event::Backup, 0);
     if let Some(group) = groups_of_node().find(|group| groups.contains(group)) {
         scene.fail(format!("the backup of node {id} lacks its group {group}"));
+    }
+    if !restores {
+        return;
     }
     match restore(scene, bytes).await {
         Ok(state) => scene.check(format_args!("the backup of node {id}"), 0, &state, &due),
