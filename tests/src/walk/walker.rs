@@ -366,8 +366,11 @@ impl Reader<'_> {
     }
 }
 
-/// For a `cargo run` command, the command that only builds its program.
+/// The command that compiles what a `cargo run` or a `cargo test` needs.
 fn build_of(command: &str) -> Option<String> {
+    if let Some(arguments) = command.trim_start().strip_prefix("cargo test") {
+        return Some(format!("cargo test --no-run{}", arguments.trim_end()));
+    }
     let arguments = command.trim_start().strip_prefix("cargo run")?;
     let arguments = arguments
         .split_once(" --")
