@@ -78,7 +78,8 @@ async fn ask_leader<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let (group, env) = (running.group, &replicas.parts.env);
     let end = env.now() + replicas.parts.call_timeout();
-    let (mut named, mut turns) = (None, 0..);
+    // A member that hangs uses up all the time. So the leader is asked first, if one is known.
+    let (mut named, mut turns) = (running.other_leader(), 0..);
     // Those that have no replica of the group.
     let mut without: Vec<C::Node> = Vec::new();
     loop {

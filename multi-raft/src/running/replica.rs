@@ -125,6 +125,12 @@ impl<C: RaftTypeConfig> Running<C> {
         others.map(|(id, member)| (Some(*id), member.node.clone())).collect()
     }
 
+    /// The leader, if this replica knows one and it is another node.
+    pub(crate) fn other_leader(&self) -> Option<Addressee<C>> {
+        let leader = self.raft.metrics().borrow().current_leader?;
+        self.other_members().into_iter().find(|(id, _)| *id == Some(leader))
+    }
+
     /// The other members, as far as this replica knows.
     pub(crate) fn others(&self) -> Vec<Addressee<C>> {
         let others = self.other_members();
