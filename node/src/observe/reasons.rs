@@ -137,6 +137,10 @@ impl Replica {
         match (&metrics.fatal, standing) {
             (Some(fatal), _) => vec![self.host.why_stopped(fatal.clone()).to_string()],
             (None, Standing::Excluded(reason)) => vec![reason.clone()],
+            // A node that has lost its whole log tries to form or to join its cluster, which cannot help it.
+            (None, Standing::Arriving) if metrics.misfit.is_some() => {
+                self.misfit(metrics).into_iter().collect()
+            }
             (None, Standing::Arriving) => match self.waiting().sentences() {
                 sentences if sentences.is_empty() => vec![self.waiting().sentence()],
                 sentences => sentences,

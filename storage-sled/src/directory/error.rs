@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_log_store::OpenError as LogError;
 
-use super::names::{LOCK_FILE, RESTORE};
+use super::names::{LOCK_FILE, RESTORE, is_of_store};
 
 /// Why a directory could not be opened as the store of this node. Nothing in it was changed, with one
 /// exception: if an earlier process was interrupted while it created the store, the incomplete store may have
@@ -141,6 +141,10 @@ impl OpenError {
 fn advice(found: &str) -> &'static str {
     match found {
         RESTORE => "a restore was begun and not finished, so run the same restore again",
+        _ if is_of_store(found) => {
+            "if a node has used it, it is damaged, because the file openraft-store is gone. Keep it then, and see `raftctl \
+             member replace`; otherwise give an empty or a new directory"
+        }
         _ => "give an empty or a new directory, or one that a node has used",
     }
 }

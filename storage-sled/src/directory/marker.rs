@@ -129,12 +129,13 @@ impl MarkerError {
 impl Marker {
     /// The marker of `dir`; `None` if the directory holds no store, and one may be created in it.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
-        let text = match fs::read_to_string(&dir.join(MARKER)) {
-            Ok(text) => text,
+        let bytes = match fs::read(&dir.join(MARKER)) {
+            Ok(bytes) => bytes,
             Err(e) if e.kind() == ErrorKind::NotFound => return Self::none_in(dir),
             Err(e) => return Err(OpenError::io(dir, format!("reading {MARKER}"), e)),
         };
-        Self::parse(&text).map(Some).map_err(|error| error.of(dir))
+        // Bytes that are no text are damage, which the checksum shows.
+        Self::parse(&String::from_utf8_lossy(&bytes)).map(Some).map_err(|error| error.of(dir))
     }
 
     /// Reads the marker from the content of its file.
@@ -252,6 +253,18 @@ impl Marker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_that_is_no_text_is_called_damage() {
+        let (dir, text) = (tempfile::tempdir().unwrap(), Marker::sample(8 << 20).text());
+        for at in 0..text.len() {
+            let mut bytes = text.clone().into_bytes();
+            bytes[at] ^= 0x80;
+            std::fs::write(dir.path().join(MARKER), bytes).unwrap();
+            let read = Marker::read(dir.path());
+            assert!(matches!(read, Err(OpenError::Damaged { .. })), "byte {at}: {read:?}");
+        }
+    }
 
     #[test]
     fn an_unknown_state_is_damage_and_not_an_interrupted_creation() {
