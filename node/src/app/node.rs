@@ -56,6 +56,12 @@ impl<A: App> Node<A> {
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         self.own.peek(look)
     }
+
+    /// This node's replica of a group, if it runs. Unlike [`Groups::get`], it also returns the group 0, so
+    /// that the same code can serve all groups.
+    pub fn group(&self, group: u64) -> Option<Group<A>> {
+        if group == 0 { Some(self.own.clone()) } else { self.groups().get(group) }
+    }
 }
 
 impl<A: Protocol> Node<A> {
