@@ -193,6 +193,14 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// For tests of an upgrade: a cluster that this node forms begins with `version`, until an operator
+    /// [raises](crate::RaftNode::raise_version) it. All nodes need the same. Needs the feature `testing`.
+    #[cfg(feature = "testing")]
+    pub fn first_version(mut self, version: openraft_engine::ClusterVersion) -> Self {
+        self.settings.first_version = version;
+        self
+    }
+
     fn condition(
         mut self,
         condition: impl Fn(u64, &str) -> Result<(), String> + Send + Sync + 'static,

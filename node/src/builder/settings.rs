@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_core::Config;
-use openraft_engine::BasicNode;
+use openraft_engine::{BasicNode, ClusterVersion};
 use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, SnapshotLimits, Tls};
 use serde_json::Map;
 use tokio::net::TcpListener;
@@ -28,6 +28,7 @@ pub(super) struct Settings {
     pub(super) cluster: Vec<(u64, BasicNode)>,
     pub(super) join: Vec<BasicNode>,
     pub(super) promote: bool,
+    pub(super) first_version: ClusterVersion,
     pub(super) condition: Option<Condition>,
     pub(super) config: Config,
     pub(super) options: HttpOptions,
@@ -55,6 +56,7 @@ impl Settings {
             cluster: Vec::new(),
             join: Vec::new(),
             promote: true,
+            first_version: ClusterVersion::NEWEST,
             condition: None,
             config: Config::default(),
             options: HttpOptions::default(),

@@ -142,7 +142,7 @@ impl Starting {
         is_set_back: bool,
     ) -> Result<(Arc<Versions>, Arc<TokenRequirement>), StartError> {
         let versions = Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.clone());
-        let versions = Arc::new(if is_set_back { versions.of_an_old_cluster() } else { versions });
+        let versions = Arc::new(versions.forming_with((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
         let token = TokenRequirement::new(raft, versions.clone(), joins);

@@ -64,9 +64,12 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 ///   crash.
 /// - Only one thread runs at a time. If `apply` or `query` blocks until the test does something, the test
 ///   hangs.
-/// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them no
-///   certificates: any other one dials the real network. Run tools such as `Examination::read` in a program of
-///   a [`machine`](Self::machine), or they use the real disk.
+/// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them
+///   certificates only in [`client_with`](Self::client_with): any other one dials the real network. Run tools
+///   such as `Examination::read` in a program of a [`machine`](Self::machine), or they use the real disk.
+/// - Files with tokens and certificates are read from the real disk.
+/// - `h2` reads the real clock. If a real second passes between the reset of a stream and its last frame, the
+///   run may differ from an earlier one with the same seed.
 ///
 /// # Panics
 /// When the last handle is dropped, if a task of a node has panicked.
@@ -175,9 +178,18 @@ impl<A: App> TestCluster<A> {
 
     /// A new client that knows the addresses of these nodes.
     pub fn client_of(&self, ids: impl IntoIterator<Item = u64>) -> Client<A> {
+        self.client_with(ids, |client| client)
+    }
+
+    /// Like [`client_of`](Self::client_of). `change` runs on the client's machine, and may give it certificates.
+    pub fn client_with(
+        &self,
+        ids: impl IntoIterator<Item = u64>,
+        change: impl FnOnce(Client<A>) -> Client<A>,
+    ) -> Client<A> {
         let addresses: Vec<_> = ids.into_iter().map(|id| self.address(id).to_string()).collect();
         let program = self.0.clients.program().unwrap_or_else(|| self.0.clients.start());
-        program.call(|| Client::connect(addresses))
+        program.call(|| change(Client::connect(addresses)))
     }
 
     /// Runs `work` in the program of a node, and returns its result. Do not keep the handle that it gets.

@@ -36,11 +36,13 @@ pub(crate) struct AskVersions {
 impl AskVersions {
     /// Records the plan, once all other nodes were asked.
     pub(crate) async fn settle(&self) {
-        let known: Vec<_> = self.known.lock().values().copied().collect();
-        let plan = plan(&known, self.token_network.is_some());
-        if !self.versions.may_be_new || known.len() < self.others || self.versions.plan.borrow().is_some() {
+        let Some(first) = self.versions.first else { return };
+        let mut known: Vec<_> = self.known.lock().values().copied().collect();
+        if known.len() < self.others || self.versions.plan.borrow().is_some() {
             return;
         }
+        known.push(Some(first));
+        let plan = plan(&known, self.token_network.is_some());
         let (store_id, cluster_id) = (self.store_id, self.cluster_id);
         if let Some(RaisePlan::Agreed { version, requires_token }) = plan {
             self.versions.store(Some(VersionRecord { store_id, cluster_id, version, requires_token })).await;

@@ -49,8 +49,8 @@ pub(crate) struct Versions {
     dir: Option<PathBuf>,
     /// `None` if the cluster is not new, or is raised.
     plan: watch::Sender<Option<RaisePlan>>,
-    /// Whether the cluster may be new, if this node takes part in forming it.
-    may_be_new: bool,
+    /// The highest version for a cluster that this node forms. `None` if its cluster cannot be new.
+    first: Option<ClusterVersion>,
     /// Whether the last attempt to follow the plan has failed because a member does not answer.
     lacks_an_answer: AtomicBool,
     /// The highest version that was seen committed.
@@ -69,16 +69,16 @@ impl Versions {
                 version: record.version(),
                 requires_token: record.requires_token,
             })),
-            may_be_new: true,
+            first: Some(ClusterVersion::NEWEST),
             lacks_an_answer: AtomicBool::new(false),
             committed: AtomicU16::new(ClusterVersion::FIRST.0),
         }
     }
 
-    /// The same for a node that has lost its log. It goes through the steps of forming again, but makes no
-    /// plan.
-    pub(crate) fn of_an_old_cluster(self) -> Self {
-        Self { may_be_new: false, ..self }
+    /// Sets the highest version for a new cluster. `None` is for a node that has lost its log: it goes through
+    /// the steps of forming again, but makes no plan.
+    pub(crate) fn forming_with(self, first: Option<ClusterVersion>) -> Self {
+        Self { first, ..self }
     }
 
     /// The version that the groups may have: that of the cluster, or the one that it is about to get.
