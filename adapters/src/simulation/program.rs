@@ -282,8 +282,8 @@ impl SimulatedThreads for Running {
         let program = Program(self.shared());
         // A busy machine may take long to start a thread.
         let delay = self.world.chance.one_in(4).then(|| {
-            let longest = if self.world.chance.one_in(16) { 100_000 } else { 3_000 };
-            self.world.chance.micros(0, longest)
+            let usual = self.world.conditions.thread_start.as_micros() as u64;
+            self.world.chance.micros(0, 1 + usual + if self.world.chance.one_in(16) { 100_000 } else { 0 })
         });
         let work = Box::new(move || {
             let _entered = program.0.runtime.enter();

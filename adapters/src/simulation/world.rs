@@ -29,6 +29,8 @@ pub struct Conditions {
     pub lose_one_in: u32,
     /// The longest usual time of a sync. Default 4 ms.
     pub sync: Duration,
+    /// The longest usual time until a thread begins its work. Default 3 ms.
+    pub thread_start: Duration,
     /// One time in this many, a task that could run lets others run first. Default 4; 0: never.
     pub yield_one_in: u32,
     /// How much faster one clock may run than another, in millionths. Default 10,000.
@@ -39,8 +41,8 @@ pub struct Conditions {
 
 impl Default for Conditions {
     fn default() -> Self {
-        let (latency, sync) = (Duration::from_millis(2), Duration::from_millis(4));
-        Self { latency, lose_one_in: 0, sync, yield_one_in: 4, drift_ppm: 10_000, scale: 16 }
+        let [latency, sync, thread_start] = [2, 4, 3].map(Duration::from_millis);
+        Self { latency, lose_one_in: 0, sync, thread_start, yield_one_in: 4, drift_ppm: 10_000, scale: 16 }
     }
 }
 

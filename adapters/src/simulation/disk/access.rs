@@ -214,6 +214,10 @@ impl SimulatedFile for OpenFile {
     }
 
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+        let read_time = self.access.state()?.read_time;
+        if !read_time.is_zero() {
+            self.access.program.delay_thread(read_time);
+        }
         let mut state = self.access.begin()?;
         let read = self.content()?.lock().read(bytes, at);
         state.counts.failed_reads += u64::from(read.is_none());

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use tokio::time::Instant;
+
+use crate::simulation::clock::virtual_now;
 
 /// The unit of the page cache, and the least that a disk fails to read.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -67,6 +70,8 @@ pub(super) struct Content {
     unsynced: Vec<Unsynced>,
     /// A read of these blocks fails until they are written.
     pub(super) unreadable: BTreeSet<u64>,
+    /// The block that has last got more than zeros, and when.
+    pub(super) last_write: Option<(Instant, u64)>,
 }
 
 /// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
@@ -102,7 +107,11 @@ impl Content {
     pub(super) fn write(&mut self, bytes: &[u8], at: u64) {
         for (number, within, part) in parts(at, bytes.len()) {
             let write = |block: &mut Block| block[within..within + part.len()].copy_from_slice(&bytes[part]);
-            self.unsynced.push(Unsynced::Block(number, self.cached.change(number, write)));
+            let block = self.cached.change(number, write);
+            if block.is_some() {
+                self.last_write = Some((virtual_now(), number));
+            }
+            self.unsynced.push(Unsynced::Block(number, block));
             self.unreadable.remove(&number);
         }
         if at + bytes.len() as u64 > self.cached.len {

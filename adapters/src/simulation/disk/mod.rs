@@ -48,6 +48,8 @@ struct State {
     locks: access::Locks,
     is_full: bool,
     stalled_until: Option<Instant>,
+    /// How long each read takes.
+    read_time: Duration,
     /// How many more changes and syncs succeed before one fails, and before the power does.
     failure_after: Option<u32>,
     power_failure_after: Option<u32>,
@@ -110,6 +112,11 @@ impl Disk {
         self.0.state.lock().stalled_until = Some(virtual_now() + duration);
     }
 
+    /// Each read takes `duration`.
+    pub fn slow_down_reads(&self, duration: Duration) {
+        self.0.state.lock().read_time = duration;
+    }
+
     /// After `calls` more changes and syncs, one fails with `EIO`. A sync that fails loses any part of its
     /// writes, and the page cache goes on showing them.
     pub fn fail_after(&self, calls: u32) {
@@ -121,11 +128,16 @@ impl Disk {
         self.0.state.lock().power_failure_after = Some(calls);
     }
 
-    /// Ends the four faults above. Damage stays.
+    /// Ends the five faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
-        (state.is_full, state.stalled_until) = (false, None);
+        (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
         (state.failure_after, state.power_failure_after) = (None, None);
+    }
+
+    /// The device writes all that waits in the page cache, as the system lets it do after some seconds.
+    pub fn write_back(&self) {
+        self.0.state.lock().names.files().for_each(|file| file.lock().sync());
     }
 
     /// How often its faults have had an effect.
@@ -143,6 +155,11 @@ impl Disk {
     /// The numbers of the blocks of `file` that hold more than zeros.
     pub fn used_blocks(&self, file: &Path) -> Vec<u64> {
         self.with_content(file, |content| content.cached.blocks.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// When a program has last written more than zeros to `file`, and to which block.
+    pub fn last_write(&self, file: &Path) -> Option<(Instant, u64)> {
+        self.with_content(file, |content| content.last_write)?
     }
 
     /// Changes one bit in a block, before the zeros at its end. `pick` says which.
