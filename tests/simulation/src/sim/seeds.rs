@@ -14,7 +14,8 @@ use super::{Chosen, Coverage, Failure, Report, from_ranges};
 pub fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let wrong = || format!("{text:?} is no range of seeds; write for example 0..100");
     let (from, to) = text.split_once("..").ok_or_else(wrong)?;
-    Ok(from.parse().map_err(|_| wrong())?..to.parse().map_err(|_| wrong())?)
+    let range = from.parse().map_err(|_| wrong())?..to.parse().map_err(|_| wrong())?;
+    if range.is_empty() { Err(wrong()) } else { Ok(range) }
 }
 
 /// Reads the numbers of the faults that are made.
