@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_adapters::simulation::Image;
+use openraft_node::ClusterVersion;
 use openraft_simulation::history::Operation;
 
+use crate::absence::Absence;
 use crate::ledger::{Ledger, Position};
 use crate::meetings::{During, Meetings};
 
@@ -15,9 +17,21 @@ pub(crate) struct Book {
     pub(crate) members: BTreeSet<u64>,
     /// Those that the operator has stopped.
     pub(crate) held: BTreeSet<u64>,
-    /// The node whose disk may have lost data. There is never more than one, and then every group has at least
-    /// three voters, so the cluster can bear it.
-    pub(crate) damaged: Option<u64>,
+    /// Those that run, and that the supervisor is not about to restart.
+    pub(crate) settled: BTreeSet<u64>,
+    /// The node that misses the operator's task.
+    pub(crate) away: Option<(u64, Absence)>,
+    /// The nodes whose disks may have lost data. Before the ending of a run, there is never more than one, and
+    /// then every group has at least three voters, so the cluster can bear it.
+    pub(crate) damaged: BTreeSet<u64>,
+    /// The node that has an older copy of its whole directory, and cannot know it.
+    pub(crate) older: Option<u64>,
+    /// No fault begins.
+    pub(crate) is_calm: bool,
+    /// No client begins an operation.
+    pub(crate) is_quiet: bool,
+    /// The highest version that `raise_version` has reported.
+    pub(crate) version: Option<ClusterVersion>,
     /// An earlier copy of each node's directory.
     pub(crate) copies: BTreeMap<u64, Image>,
     /// The group 0, and the groups that clients may use.
@@ -44,14 +58,21 @@ pub(crate) struct Book {
 pub(crate) struct Group {
     /// The nodes that should have a replica.
     pub(crate) holders: BTreeSet<u64>,
-    /// Nodes that have destroyed a twin, and so refuse the number.
-    pub(crate) barred: BTreeSet<u64>,
+    /// Nodes that may have destroyed a twin.
+    pub(crate) had_twin: BTreeSet<u64>,
     /// The names of the writes that have certainly taken effect, and of those that certainly never will.
     pub(crate) acknowledged: BTreeSet<u64>,
     pub(crate) refused: BTreeSet<u64>,
     /// The hash of all writes up to each index at which a state was seen.
     chains: BTreeMap<u64, u64>,
     pub(crate) last_used: Duration,
+}
+
+impl Book {
+    /// The node that is away and runs.
+    pub(crate) fn cut_off(&self) -> Option<u64> {
+        self.away.as_ref().filter(|(_, how)| matches!(how, Absence::CutOff(_))).map(|(id, _)| *id)
+    }
 }
 
 impl Group {

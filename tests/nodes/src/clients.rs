@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::api::Effect;
-use openraft_node::{Client, ClientSession, Consistency, Node, WriteError};
+use openraft_node::{Client, ClientSession, Consistency, Group, Node, WriteError};
 use openraft_simulation::history::{Op, Operation, Outcome};
 
+use crate::ask::ask_group;
 use crate::ledger::{Ballast, Ledger, Write, Written};
 use crate::meetings::Event;
-use crate::scene::{Scene, ask, group_of};
+use crate::scene::Scene;
 
 /// Few, so that clients often use the same one.
 const KEYS: u64 = 3;
@@ -50,17 +51,19 @@ struct User {
 
 /// Runs one client for ever.
 pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
-    let client = scene.cluster.client_of(scene.members());
+    let client = scene.client();
     let mut user =
         User { scene: scene.clone(), id, client, sessions: BTreeMap::new(), seen: BTreeMap::new() };
     loop {
         sleep(scene.millis(1, 250)).await;
         let period = scene.now().as_secs() / PERIOD.as_secs();
-        let is_busy =
-            |group: &u64| (seed ^ (group << 8) ^ period).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62 > 0;
+        let is_quiet = scene.book().is_quiet;
+        let is_busy = |group: &u64| {
+            !is_quiet && (seed ^ (group << 8) ^ period).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62 > 0
+        };
         let Some(group) = scene.pick(scene.groups().into_iter().filter(is_busy)) else { continue };
         if scene.chance.one_in(40) {
-            user.client = scene.cluster.client_of(scene.members());
+            user.client = scene.client();
         }
         let key = scene.below(KEYS) as u8;
         if scene.chance.one_in(3) { user.read(group, key).await } else { user.write(group, key).await }
@@ -71,9 +74,11 @@ impl User {
     /// A node that runs a replica of `group`, whether it should or not.
     fn node_for(&self, group: u64) -> Option<u64> {
         let (scene, twin) = (&self.scene, self.scene.book().twin);
-        let has_replica = |node: &Node<Ledger>| group == 0 || node.groups().get(group).is_some();
-        let serves =
-            |id: &u64| twin != Some((group, *id)) && scene.cluster.look(*id, has_replica) == Ok(true);
+        // One that is away could keep all clients waiting.
+        let serves = |id: &u64| {
+            let is_asked = !scene.is_away(*id) || scene.chance.one_in(4);
+            twin != Some((group, *id)) && scene.replica(*id, group).is_some() && is_asked
+        };
         scene.pick(scene.members().into_iter().filter(serves))
     }
 
@@ -120,13 +125,12 @@ impl User {
         let consistency = if by_lease { Consistency::Lease } else { Consistency::Linearizable };
         let Some(id) = self.node_for(group) else { return };
         let at = self.call(Op::Get, group, key, None);
-        let read = async move |node: Node<Ledger>| match group {
-            0 => node.read(key, consistency).await.map_err(|error| error.to_string()),
-            _ => group_of(&node, group)?.read(key, consistency).await.map_err(|error| error.to_string()),
-        };
         let found = match group == 0 && scene.chance.one_in(2) {
             true => self.client.read(key, consistency).await.ok(),
-            false => ask(&scene.cluster, id, read).await.ok(),
+            false => {
+                let read = async move |replica: Group<Ledger>| replica.read(key, consistency).await;
+                ask_group(&scene.cluster, (id, group), read).await.ok()
+            }
         };
         self.finish(at, if found.is_some() { Outcome::Ok } else { Outcome::Fail }, found);
         self.seen.extend(found.map(|found| ((group, key), found)));
@@ -192,12 +196,11 @@ impl User {
     ) -> Option<Result<Written, WriteError>> {
         let not_written = |reason| WriteError::NotWritten { reason };
         let Some(id) = self.node_for(group) else { return Some(Err(not_written("no node".to_owned()))) };
-        let work = async move |node: Node<Ledger>| match (group, session) {
-            (0, None) => node.write(write).await,
-            (0, Some(session)) => node.write_in_session(session, write).await,
-            (_, None) => group_of(&node, group).map_err(not_written)?.write(write).await,
-            (_, Some(session)) => {
-                group_of(&node, group).map_err(not_written)?.write_in_session(session, write).await
+        let work = async move |node: Node<Ledger>| {
+            let replica = node.group(group).ok_or_else(|| not_written("no replica".to_owned()))?;
+            match session {
+                None => replica.write(write).await,
+                Some(session) => replica.write_in_session(session, write).await,
             }
         };
         self.scene.cluster.on(id, work).await.ok()
@@ -232,10 +235,7 @@ impl User {
         if let Some(session) = self.sessions.remove(&group) {
             return Some(session);
         }
-        let open = async move |node: Node<Ledger>| match group {
-            0 => node.open_session().await.map_err(|error| error.to_string()),
-            _ => group_of(&node, group)?.open_session().await.map_err(|error| error.to_string()),
-        };
-        ask(&self.scene.cluster, self.node_for(group)?, open).await.ok()
+        let open = async |replica: Group<Ledger>| replica.open_session().await;
+        ask_group(&self.scene.cluster, (self.node_for(group)?, group), open).await.ok()
     }
 }

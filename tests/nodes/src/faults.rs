@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use openraft_adapters::simulation::sleep;
 use openraft_node::ServerState;
 
+use crate::absence::Absence;
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
 use crate::{proxy, stranger};
@@ -53,13 +54,17 @@ impl Fault {
     ];
 }
 
-/// A member, every other time one that leads a group.
-pub(crate) fn victim(scene: &Scene) -> u64 {
-    let (members, group) = (scene.members(), scene.pick(scene.groups()).unwrap_or(0));
+/// A member that takes itself for the leader of `group`.
+pub(crate) fn leader(scene: &Scene, group: u64) -> Option<u64> {
     let leads =
         |id: &u64| scene.metrics(*id, group).is_some_and(|metrics| metrics.state == ServerState::Leader);
-    let leader = scene.pick(members.iter().copied().filter(leads)).filter(|_| scene.chance.one_in(2));
-    leader.or_else(|| scene.pick(members)).expect("a cluster has members")
+    scene.pick(scene.members().into_iter().filter(leads))
+}
+
+/// A member, every other time one that leads a group.
+pub(crate) fn victim(scene: &Scene) -> u64 {
+    let leader = leader(scene, scene.pick(scene.groups()).unwrap_or(0)).filter(|_| scene.chance.one_in(2));
+    leader.or_else(|| scene.pick(scene.members())).expect("a cluster has members")
 }
 
 /// Causes a fault, and ends it after a while.
@@ -98,7 +103,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
             let Some(program) = machine.program() else { return };
             program.pause();
             sleep(long).await;
-            return program.resume();
+            return resume(&scene, id);
         }
         Fault::ResetConnections => {
             tell(format!("the connections between the nodes {id} and {other} are reset"));
@@ -152,11 +157,23 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     heal_lines(&scene);
 }
 
-/// Ends all faults of the lines.
+/// Lets a paused node run again, unless it is away.
+fn resume(scene: &Scene, id: u64) {
+    if scene.book().away != Some((id, Absence::Paused)) {
+        scene.program(id).inspect(|program| program.resume());
+    }
+}
+
+/// Ends all faults of the lines. A node that is away stays cut off.
 pub(crate) fn heal_lines(scene: &Scene) {
-    scene.tell("all lines work");
+    scene.tell("the lines are healed");
     scene.lasts(During::Partition, Default::default());
-    scene.lines().heal();
+    let (lines, address) = (scene.lines(), |id| scene.cluster.address(id).ip());
+    lines.heal();
+    lines.slow_down(address(1), address(2), scene.settings.distance);
+    if let Some((id, Absence::CutOff(others))) = &scene.book().away {
+        others.iter().for_each(|other| lines.cut(address(*id), address(*other)));
+    }
 }
 
 /// Ends all faults that last.
@@ -164,6 +181,6 @@ pub(crate) fn heal_all(scene: &Scene) {
     heal_lines(scene);
     for id in scene.cluster.ids() {
         scene.cluster.machine(id).disk().heal();
-        scene.program(id).inspect(|program| program.resume());
+        resume(scene, id);
     }
 }

@@ -3,36 +3,49 @@
 //!
 //! The nodes are those of a `TestCluster`. The parts of a run:
 //!
-//! - `settings`: the sizes, configurations, features and faults that a seed switches on.
+//! - `settings`: the sizes, configurations, features and faults that a seed switches on. `access`: its token or
+//!   certificates.
 //! - `ledger`: the application. `clients`: who writes to it and reads from it.
-//! - `scene`: what all parts share. `book`: what they know to be true.
+//! - `scene`: what all parts share. `book`: what they know to be true. `ask`: how they call a node.
 //! - `faults`: what happens to processes, lines and disks, and passes. `supervisor` restarts nodes. `proxy` and
 //!   `stranger` stand between them.
-//! - `operator`: changes groups and members, one thing at a time. `damage`: ruins a part of one disk, which the
-//!   operator then mends. `tools`: backups and other commands that may run at any time. `recovery`: a new
-//!   cluster from the directories of the old one.
-//! - `watch`: checks all replicas all along. `verdict`: the checks at the end.
+//! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
+//!   miss the task (`absence`). `tools`: backups and other commands that may run at any time.
+//! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
+//! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
+//! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
+mod absence;
+mod access;
+mod ask;
+mod blackout;
 mod book;
 mod clients;
 mod damage;
+mod doctor;
 mod faults;
+mod groups;
 mod ledger;
+mod machines;
 mod meetings;
 mod operator;
 mod proxy;
 mod recovery;
 mod run;
 mod scene;
+mod service;
 mod settings;
+mod spoil;
 mod stranger;
 mod supervisor;
 mod tools;
+mod twin;
 mod verdict;
 mod watch;
 
 pub use ledger::{Ledger, Write, Written};
 pub use meetings::Meetings;
+use openraft_still_clock as _;
 pub use run::{Outcome, run};

@@ -15,7 +15,7 @@ struct Arguments {
     /// The seeds to run, `from..to`.
     #[arg(long, value_parser = seeds::parse_range, default_value = "0..20")]
     seeds: Range<u64>,
-    /// Steps of each run before its faults end: packets that arrive, and syncs.
+    /// Steps of each run before its faults end, at most: packets that arrive, and syncs.
     #[arg(long, default_value_t = 20_000)]
     steps: u64,
     /// How many seeds run at once. The results do not depend on it.

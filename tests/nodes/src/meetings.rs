@@ -17,6 +17,8 @@ pub(crate) enum Event {
     Election,
     Repair,
     Purge,
+    /// A replica has built or installed one.
+    Snapshot,
     Misfit,
     Replacement,
     Join,
@@ -27,8 +29,14 @@ pub(crate) enum Event {
     RefusedBackup,
     Examination,
     Recovery,
+    RecoveryOfOnlyVoter,
     InterruptedTool,
     GatewayTimeout,
+    RaisedVersion,
+    Failover,
+    Blackout,
+    /// A group serves although its running replicas without damage are no majority.
+    DamagedMajority,
 }
 
 /// Something that lasts.
@@ -48,6 +56,12 @@ pub(crate) enum During {
     Pause,
     Outage,
     Stranger,
+    /// A node misses the operator's task.
+    Absence,
+    Token,
+    Tls,
+    /// A node repairs an entry.
+    Repair,
 }
 
 /// What the seeds of `.ci/run` must reach.
@@ -78,6 +92,16 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Recovery, During::Damage),
     (Event::InterruptedTool, During::Anything),
     (Event::GatewayTimeout, During::Anything),
+    (Event::Snapshot, During::Repair),
+    (Event::Twin, During::Anything),
+    (Event::Join, During::Absence),
+    (Event::Destruction, During::Absence),
+    (Event::Failover, During::Rest),
+    (Event::DamagedMajority, During::Anything),
+    (Event::RecoveryOfOnlyVoter, During::Anything),
+    (Event::RaisedVersion, During::Anything),
+    (Event::Replacement, During::Token),
+    (Event::Join, During::Tls),
 ];
 
 /// How often each event has happened during each condition.

@@ -7,8 +7,10 @@ use std::path::PathBuf;
 use openraft_adapters::simulation::Machine;
 use openraft_node::{Comparison, RecoveryError, Survivor};
 
+use crate::ask::{ask, confirmed_state, peek};
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, Scene, ask, cluster_in, confirmed_state, directory, peek};
+use crate::scene::{Admits, Cluster, Scene, cluster_in, directory};
+use crate::spoil::{Files, Harm, Target};
 
 /// The writes that a node had applied, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
@@ -20,11 +22,17 @@ fn place(id: u64) -> PathBuf {
 /// Nothing else may run.
 pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     let mut survivors: BTreeSet<_> = scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
-    survivors.extend(scene.pick(scene.sound_holders(0)));
-    survivors.extend(scene.book().damaged);
+    let sound = scene.any_present(0);
+    survivors.insert(sound);
+    survivors.extend(&scene.book().damaged);
+    let spoilt = scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
+    scene.book().damaged.extend(spoilt);
     let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, applied_on(scene, *id))).collect();
     scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
     scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
+    if let Some(target) = spoilt.map(|id| Target::of(scene, id)) {
+        (0..=scene.below(4)).for_each(|_| target.spoil(Files::ButEvidence, &[Harm::Bit]));
+    }
     let workshop = scene.cluster.world().machine();
     for id in &survivors {
         scene
@@ -49,13 +57,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     let recovered =
         cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Anybody);
     carry_out(scene, &workshop, id, fill_from, recovered.address(id).to_string()).await?;
-    // What the tool has reported is durable.
-    workshop.cut_power();
-    recovered
-        .machine(id)
-        .disk()
-        .put(directory(), &workshop.disk().copy(&place(id)).ok_or("the directory is gone")?);
-    recovered.restart(id).await.map_err(|down| down.to_string())?;
+    move_in(&workshop, &recovered, id).await?;
     for group in scene.groups() {
         let kept = applied.iter().filter(|(other, _)| loses_nothing || **other == id);
         let due: BTreeSet<u64> =
@@ -68,7 +70,46 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         }
     }
     scene.count(Event::Recovery, 0);
+    let target = Target { scene, id, disk: recovered.machine(id).disk().clone(), older: None };
+    if scene.chance.one_in(2) && !recover_again(scene, &recovered, &workshop, &target).await? {
+        return Ok(());
+    }
+    for _ in 0..scene.below(30) {
+        scene.until("writing to the only node", || write_through(scene, &recovered, id)).await;
+    }
+    // The state is in memory, and so stays whole.
+    (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
     grow(scene, &recovered, id).await
+}
+
+/// The only node loses a block of its log, and the operator recovers it once more. Returns `false` if
+/// `recover` says that too much is lost.
+async fn recover_again(
+    scene: &Scene,
+    recovered: &Cluster,
+    workshop: &Machine,
+    target: &Target<'_>,
+) -> Result<bool, String> {
+    let id = target.id;
+    recovered.shutdown(id).await;
+    target.spoil(Files::Segments, &[Harm::LostBlock]);
+    workshop.disk().heal();
+    workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
+    if advice(scene, workshop, &[id].into()).await?.is_none() {
+        return Ok(false);
+    }
+    carry_out(scene, workshop, id, Vec::new(), recovered.address(id).to_string()).await?;
+    scene.count(Event::RecoveryOfOnlyVoter, 0);
+    move_in(workshop, recovered, id).await.map(|()| true)
+}
+
+/// Starts node `id` on the directory that was recovered in the `workshop`.
+async fn move_in(workshop: &Machine, recovered: &Cluster, id: u64) -> Result<(), String> {
+    // What the tool has reported is durable.
+    workshop.cut_power();
+    let copy = workshop.disk().copy(&place(id)).ok_or("the directory is gone")?;
+    recovered.machine(id).disk().put(directory(), &copy);
+    recovered.restart(id).await.map_err(|down| down.to_string())
 }
 
 /// The recovery makes entries count that were never committed, so the state is not compared with others,
@@ -87,8 +128,8 @@ fn check(
 
 /// What a sound node has applied is durable on it.
 fn applied_on(scene: &Scene, id: u64) -> Applied {
-    let groups = scene.groups().into_iter().filter(|group| scene.sound_holders(*group).contains(&id));
-    let names = |group| scene.cluster.look(id, |node| peek(node, group, |state| state.names.clone())).ok()?;
+    let groups = scene.groups_of(id).into_iter().filter(|_| !scene.is_damaged(id));
+    let names = |group| peek(&scene.cluster, (id, group), |state| state.names.clone());
     groups.filter_map(|group| Some((group, names(group)?))).collect()
 }
 
@@ -134,7 +175,6 @@ async fn carry_out(
     fill_from: Vec<PathBuf>,
     address: String,
 ) -> Result<(), String> {
-    let mut is_repeated = false;
     loop {
         if scene.chance.one_in(2) {
             workshop.disk().cut_power_after(scene.below(80) as u32);
@@ -148,15 +188,14 @@ async fn carry_out(
             Survivor::open(place(id)).await?.prepare(Some(&address), sources).await?.carry_out().await
         };
         match workshop.start().run(recover).await {
-            // An earlier attempt was complete.
-            Some(Err(RecoveryError::OnlyVoter { .. })) if is_repeated => return Ok(()),
+            // It says that the node can be started as it is, also if an earlier attempt was complete.
+            Some(Err(RecoveryError::OnlyVoter { .. })) => return Ok(()),
             Some(done) => return done.map_err(|error| format!("the recovery of node {id} fails: {error}")),
             None => {
                 scene.tell("the recovery loses power, and is repeated");
                 scene.count(Event::InterruptedTool, 0);
             }
         }
-        is_repeated = true;
     }
 }
 
@@ -164,11 +203,12 @@ async fn carry_out(
 async fn grow(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {
     let due = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await.names;
     recovered.join(id + 1).await.map_err(|down| down.to_string())?;
-    let write = || {
-        let write = scene.new_write();
-        ask(recovered, id + 1, async |node| node.write(write).await)
-    };
-    scene.until("writing through a new node", write).await;
+    scene.until("writing through a new node", || write_through(scene, recovered, id + 1)).await;
     let state = scene.until("reading on a new node", || confirmed_state(recovered, id + 1, 0)).await;
     check(scene, id + 1, 0, &state, &due)
+}
+
+async fn write_through(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {
+    let write = scene.new_write();
+    ask(recovered, id, async |node| node.write(write).await.map(drop)).await
 }

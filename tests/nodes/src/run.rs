@@ -14,12 +14,15 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::meetings::Meetings;
-use crate::scene::{Running, SECOND, Scene};
-use crate::settings::{Settings, Step};
-use crate::{clients, faults, operator, recovery, supervisor, tools, verdict, watch};
+use crate::scene::{SECOND, Scene};
+use crate::settings::{Ending, Settings, Step};
+use crate::{blackout, clients, faults, groups, operator, recovery, supervisor, tools, verdict, watch};
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
+
+/// How many follow each other at the end of a run.
+const BLACKOUTS: u32 = 3;
 
 /// What happened in a run that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +49,8 @@ async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
     let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
     let scene = Scene::new(options.seed, Settings::draw(&mut plan));
     scene.tell(format_args!(
-        "{} nodes, {} groups; {:?}",
-        scene.settings.nodes, scene.settings.groups, scene.settings.steps
+        "{} nodes, {} groups, {:?}; {:?}",
+        scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps
     ));
     tracing::info!("{:?}", scene.settings);
     let mut made = BTreeSet::new();
@@ -61,6 +64,8 @@ async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
         () = has_failed => {}
         () = play(&scene, options, plan, &mut made).boxed() => verdict::history(&scene),
     }
+    // Its tasks hold the scene.
+    drop(std::mem::take(&mut *scene.lasting.lock()));
     let world = scene.cluster.world();
     world.take_panics().first().inspect(|panic| scene.fail(format!("a task has panicked: {panic}")));
     let book = scene.book();
@@ -92,22 +97,25 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     let keepers =
         [scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone()))];
     let founding = async {
-        operator::settle(scene, 0).await;
+        faults::heal_lines(scene);
+        groups::settle(scene, 0).await;
         for _ in 0..scene.settings.groups {
-            operator::create_group(scene).await;
+            groups::create(scene, 1, 3).await;
         }
     };
     in_time(scene, "the founding", founding).await;
     let client = |id| scene.begin(clients::work(scene.clone(), id, options.seed));
     let clients: Vec<_> = (1..=scene.settings.clients).map(client).collect();
     // The operator's task is polled here, so that it can be left alone while the cluster shows that it serves.
-    let (mut task, mut lasting): (Option<BoxFuture<'_, ()>>, Vec<Running>) = (None, Vec::new());
-    let calm_ms = plan.random_range(1_000..5_000);
-    for number in 1.. {
-        let (pause, step) = (
-            plan.random_range(0..calm_ms),
-            *scene.settings.steps.choose(&mut plan).expect("there are steps"),
-        );
+    let mut task: Option<BoxFuture<'_, ()>> = None;
+    // Short runs reach more endings in the same time.
+    let steps = options.steps / [1, 1, 3][plan.random_range(0..3)];
+    let calm_ms = plan.random_range(1_500..6_000);
+    // Steps have the odd numbers, and tasks the even ones.
+    for number in (1..).step_by(2) {
+        let pause = plan.random_range(0..calm_ms);
+        let step = *scene.settings.steps.choose(&mut plan).expect("there are steps");
+        let next = scene.settings.tasks.choose(&mut plan);
         let operating = async {
             if let Some(running) = &mut task {
                 running.await;
@@ -116,28 +124,31 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
             std::future::pending::<()>().await;
         };
         let _ = Env::tokio().timeout(Duration::from_millis(pause), operating).await;
-        if scene.cluster.world().steps() >= options.steps {
+        if scene.cluster.world().steps() >= steps {
             break;
         }
-        match step {
-            _ if !options.faults.has(number) => continue,
-            Step::Task(_) if task.is_some() => continue,
-            Step::Task(next) => task = Some(operator::carry_out(scene, number, next).boxed()),
-            Step::Fault(fault) => lasting.push(scene.begin(faults::cause(scene.clone(), number, fault))),
-            Step::Tool(tool) => lasting.push(scene.begin(tools::call(scene.clone(), number, tool))),
+        if options.faults.has(number) && !scene.book().is_calm {
+            let running = match step {
+                Step::Fault(fault) => scene.begin(faults::cause(scene.clone(), number, fault)),
+                Step::Tool(tool) => scene.begin(tools::call(scene.clone(), number, tool)),
+            };
+            scene.lasting.lock().push(running);
+            made.insert(number);
         }
-        made.insert(number);
+        if let Some(next) = next.filter(|_| task.is_none() && options.faults.has(number + 1)) {
+            task = Some(operator::carry_out(scene, number + 1, *next).boxed());
+            made.insert(number + 1);
+        }
     }
-    drop(lasting);
-    faults::heal_all(scene);
-    if scene.settings.recovers {
+    scene.calm_down();
+    if scene.settings.ending == Ending::Recovery {
         drop((keepers, clients, task));
         let recovering = recovery::recover(scene).map(|done| done.unwrap_or_else(|what| scene.fail(what)));
         return in_time(scene, "the recovery", recovering).await;
     }
-    drop(clients);
+    scene.book().is_quiet = true;
     // A damaged node is still as it was.
-    if scene.book().damaged.is_some() {
+    if !scene.book().damaged.is_empty() {
         scene.tell("the faults end; the cluster must serve without the operator");
         in_time(scene, "serving beside a damaged node", verdict::all_serve(scene)).await;
     }
@@ -145,4 +156,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
     in_time(scene, "serving", verdict::all_serve(scene)).await;
     in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
+    for _ in 0..if scene.settings.ending == Ending::Blackout { BLACKOUTS } else { 0 } {
+        scene.book().is_quiet = false;
+        in_time(scene, "serving after a blackout", blackout::blackout(scene)).await;
+    }
 }

@@ -9,13 +9,17 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use openraft_adapters::simulation::{Chance, Lines, Program, Witness, World, sleep, start};
-use openraft_node::{Group, Node, NodeTypes, Raft, RaftMetrics, TestCluster};
+use openraft_node::engine::Replica;
+use openraft_node::{Client, Node, NodeTypes, RaftMetrics, TestCluster};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
+use crate::access::Access;
+use crate::ask::ask_group;
 use crate::book::Book;
-use crate::ledger::{Ledger, Write};
+use crate::faults::heal_all;
+use crate::ledger::{Ledger, Write, Written};
 use crate::meetings::{During, Event};
 use crate::settings::Settings;
 
@@ -36,6 +40,8 @@ pub(crate) struct Parts {
     pub(crate) settings: Arc<Settings>,
     pub(crate) chance: Chance,
     book: Mutex<Book>,
+    /// The faults and commands that may still be under way.
+    pub(crate) lasting: Mutex<Vec<Running>>,
     /// Why the operator's last attempt has failed.
     pub(crate) obstacle: Mutex<String>,
 }
@@ -84,54 +90,12 @@ pub(crate) fn cluster_in(
             Admits::Anybody => builder,
             Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),
         };
-        let builder = builder.serve_clients().config(|config| {
-            *config = settings.config.clone();
-            config.seed = chance.draw(|rng| rng.random());
-        });
+        let builder = settings.credentials.give_to_node(builder).first_version(settings.first_version);
+        let builder = builder
+            .serve_clients()
+            .config(|config| *config = chance.draw(|rng| settings.config_of_a_start(rng)));
         if settings.spreads_leaders { builder.spread_leaders() } else { builder }
     })
-}
-
-/// The core of a node's replica of `group`.
-pub(crate) fn raft_of(node: &Node<Ledger>, group: u64) -> Option<Raft<NodeTypes<Ledger>>> {
-    if group == 0 { Some(node.raft().clone()) } else { Some(node.groups().get(group)?.raft().clone()) }
-}
-
-/// Calls `look` with the state of a node's replica of `group`.
-pub(crate) fn peek<T>(node: &Node<Ledger>, group: u64, look: impl FnOnce(&Ledger) -> T) -> Option<T> {
-    if group == 0 { Some(node.peek(look)) } else { Some(node.groups().get(group)?.peek(look)) }
-}
-
-/// A node's replica of a group other than the group 0.
-pub(crate) fn group_of(node: &Node<Ledger>, group: u64) -> Result<Group<Ledger>, String> {
-    node.groups().get(group).ok_or_else(|| format!("no replica of the group {group} runs"))
-}
-
-/// Runs `work` on a node of `cluster`. Every failure becomes a sentence.
-pub(crate) fn ask<'a, T: Send + 'static, E: Display, F>(
-    cluster: &'a Cluster,
-    id: u64,
-    work: impl FnOnce(Node<Ledger>) -> F + Send + 'a,
-) -> BoxFuture<'a, Result<T, String>>
-where
-    F: Future<Output = Result<T, E>> + Send + 'static,
-{
-    let work =
-        move |node| work(node).map(move |done| done.map_err(|error| format!("node {id}: {error}"))).boxed();
-    cluster.on(id, work).map(|done| done.map_err(|down| down.to_string())?).boxed()
-}
-
-/// The state of a replica after a linearizable read.
-pub(crate) async fn confirmed_state(cluster: &Cluster, id: u64, group: u64) -> Result<Ledger, String> {
-    let read = async move |node: Node<Ledger>| {
-        let confirmed = match group {
-            0 => node.read(0, Default::default()).await,
-            _ => group_of(&node, group)?.read(0, Default::default()).await,
-        };
-        confirmed.map_err(|error| error.to_string())?;
-        peek(&node, group, Ledger::clone).ok_or_else(|| "the replica has gone".to_owned())
-    };
-    ask(cluster, id, read).await
 }
 
 impl Scene {
@@ -146,6 +110,7 @@ impl Scene {
             settings,
             chance,
             book: Mutex::new(book),
+            lasting: Mutex::default(),
             obstacle: Mutex::default(),
         }))
     }
@@ -205,7 +170,10 @@ impl Scene {
             (During::Groups, book.groups.len() > 1),
             (During::Transfer, transfers),
             (During::Rest, self.settings.config.rest_ms.is_some_and(|rest| idle > Some(rest))),
-            (During::Damage, book.damaged.is_some()),
+            (During::Damage, !book.damaged.is_empty()),
+            (During::Absence, book.away.is_some()),
+            (During::Token, self.settings.credentials.access == Access::Token),
+            (During::Tls, self.settings.credentials.access == Access::Tls),
             (During::Pause, programs.iter().flatten().any(Program::is_paused)),
             (During::Outage, programs.iter().any(Option::is_none)),
         ];
@@ -229,10 +197,47 @@ impl Scene {
         self.book().groups.get(&group).map(|group| group.holders.clone()).unwrap_or_default()
     }
 
-    /// The same, without the node whose disk is damaged.
-    pub(crate) fn sound_holders(&self, group: u64) -> BTreeSet<u64> {
-        let damaged = self.book().damaged;
-        self.holders(group).into_iter().filter(|id| Some(*id) != damaged).collect()
+    /// The same, without those that are damaged or away.
+    pub(crate) fn present(&self, group: u64) -> BTreeSet<u64> {
+        self.holders(group).into_iter().filter(|id| !self.is_damaged(*id) && !self.is_away(*id)).collect()
+    }
+
+    pub(crate) fn any_present(&self, group: u64) -> u64 {
+        self.pick(self.present(group)).expect("a group has sound replicas")
+    }
+
+    pub(crate) fn is_damaged(&self, id: u64) -> bool {
+        self.book().damaged.contains(&id)
+    }
+
+    pub(crate) fn is_away(&self, id: u64) -> bool {
+        self.book().away.as_ref().is_some_and(|(away, _)| *away == id)
+    }
+
+    /// The groups of which node `id` should have a replica, with the group 0 first.
+    pub(crate) fn groups_of(&self, id: u64) -> Vec<u64> {
+        self.groups().into_iter().filter(|group| *group == 0 || self.holders(*group).contains(&id)).collect()
+    }
+
+    /// Ends all faults that pass, and lets no new ones begin.
+    pub(crate) fn calm_down(&self) {
+        self.book().is_calm = true;
+        let lasting = std::mem::take(&mut *self.lasting.lock());
+        drop(lasting);
+        heal_all(self);
+    }
+
+    /// If groups rest in this run: lets the clients pause, and waits until the groups rest.
+    pub(crate) async fn let_rest(&self) {
+        if let Some(rest) = self.settings.config.rest_ms {
+            self.tell("the clients pause");
+            self.book().is_quiet = true;
+            sleep(Duration::from_millis(rest) + SECOND).await;
+        }
+    }
+
+    pub(crate) fn client(&self) -> Client<Ledger> {
+        self.cluster.client_with(self.members(), |client| self.settings.credentials.give_to_client(client))
     }
 
     /// The group 0 and the others.
@@ -259,8 +264,26 @@ impl Scene {
         Write { name: book.last_name, key: u8::MAX, ..Write::default() }
     }
 
+    /// Gives such a write to a replica.
+    pub(crate) fn write(&self, id: u64, group: u64) -> BoxFuture<'_, Result<Written, String>> {
+        let write = self.new_write();
+        let name = write.name;
+        let note = move |written: &Result<Written, String>| {
+            if let (Ok(_), Some(known)) = (written, self.book().groups.get_mut(&group)) {
+                known.acknowledged.insert(name);
+            }
+        };
+        ask_group(&self.cluster, (id, group), async |replica| replica.write(write).await)
+            .inspect(note)
+            .boxed()
+    }
+
     pub(crate) fn metrics(&self, id: u64, group: u64) -> Option<Metrics> {
-        self.cluster.look(id, |node| Some(raft_of(node, group)?.metrics().borrow().clone())).ok()?
+        self.cluster.look(id, |node| Some(node.group(group)?.raft().metrics().borrow().clone())).ok()?
+    }
+
+    pub(crate) fn replica(&self, id: u64, group: u64) -> Option<Replica<u64>> {
+        self.cluster.look(id, |node| Some(node.group(group)?.raft().replica())).ok()?
     }
 
     pub(crate) fn pick<T>(&self, among: impl IntoIterator<Item = T>) -> Option<T> {
@@ -281,12 +304,14 @@ impl Scene {
     where
         F: Future<Output = Result<T, String>>,
     {
+        let mut pause = SECOND / 16;
         loop {
             match attempt().await {
                 Ok(done) => return done,
                 Err(cause) => *self.obstacle.lock() = format!("{what}: {cause}"),
             }
-            sleep(SECOND / 2).await;
+            sleep(pause).await;
+            pause = SECOND.min(2 * pause);
         }
     }
 }

@@ -3,20 +3,31 @@
 use std::time::Duration;
 
 use openraft_adapters::simulation::Conditions;
-use openraft_node::Config;
+use openraft_node::{ClusterVersion, Config};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use crate::access::{Access, Credentials};
 use crate::faults::Fault;
 use crate::operator::Task;
 use crate::tools::Tool;
 
-/// One step of a run's plan.
+/// What may happen at any time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Fault(Fault),
     Tool(Tool),
-    Task(Task),
+}
+
+/// How a run ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The operator finishes, and the cluster gets into order.
+    Order,
+    /// The same, and then blackouts.
+    Blackout,
+    /// A recovery, in the middle of whatever goes on.
+    Recovery,
 }
 
 #[derive(Debug)]
@@ -27,13 +38,18 @@ pub(crate) struct Settings {
     pub(crate) clients: u64,
     /// One write in this many has a large ballast.
     pub(crate) heavy_one_in: u32,
-    /// Whether the run ends with a recovery.
-    pub(crate) recovers: bool,
+    pub(crate) ending: Ending,
+    pub(crate) credentials: Credentials,
+    pub(crate) first_version: ClusterVersion,
+    /// How much longer the line between the nodes 1 and 2 takes than the others.
+    pub(crate) distance: Duration,
     pub(crate) spreads_leaders: bool,
     pub(crate) conditions: Conditions,
     pub(crate) config: Config,
     /// The kinds of steps. Each run has only some, because many at once can hide what a few would show.
     pub(crate) steps: Vec<Step>,
+    /// The same for the operator. A kind that is listed several times is drawn more often.
+    pub(crate) tasks: Vec<Task>,
 }
 
 impl Settings {
@@ -41,6 +57,7 @@ impl Settings {
         let mut conditions = Conditions::default();
         conditions.latency = Duration::from_millis(rng.random_range(0..6));
         conditions.sync = Duration::from_millis(rng.random_range(0..12));
+        conditions.thread_start = Duration::from_millis([3, 3, 20, 60][rng.random_range(0..4)]);
         conditions.lose_one_in = [0, 0, 300, 2_000][rng.random_range(0..4)];
         conditions.yield_one_in = [0, 2, 4, 8][rng.random_range(0..4)];
         conditions.drift_ppm = rng.random_range(0..100_000);
@@ -53,8 +70,8 @@ impl Settings {
             read_timeout_ms: 2_000,
             // No decision may depend on them.
             metrics_interval_ms: [1, 1, 30, 300][rng.random_range(0..4)],
-            snapshot_every_entries: rng.random_bool(0.8).then(|| rng.random_range(10..150)),
-            snapshot_keep_entries: rng.random_range(0..30),
+            snapshot_every_entries: rng.random_bool(0.85).then(|| rng.random_range(20..200)),
+            snapshot_keep_entries: [0, 5, 30][rng.random_range(0..3)],
             purge_pin_bytes: if rng.random() { rng.random_range(0..20_000) } else { 1 << 30 },
             purge_pin_absence_ms: rng.random_range(500..5_000),
             max_apply_bytes: if rng.random() { rng.random_range(1..3_000) } else { 1 << 20 },
@@ -62,24 +79,45 @@ impl Settings {
             rest_ms: rng.random_bool(0.7).then(|| rng.random_range(1_500..6_000)),
             ..Config::default()
         };
-        let groups = if rng.random_bool(0.6) { rng.random_range(1..=3) } else { 0 };
-        let faults = Fault::ALL.into_iter().map(Step::Fault).filter(|_| rng.random_bool(0.4));
-        let mut steps: Vec<_> = faults.collect();
+        let groups = if rng.random_bool(0.7) { rng.random_range(1..=3) } else { 0 };
+        let access =
+            [Access::Open, Access::Open, Access::Open, Access::Token, Access::Tls][rng.random_range(0..5)];
+        // The proxy does not speak TLS.
+        let faults =
+            Fault::ALL.into_iter().filter(|fault| access != Access::Tls || !matches!(fault, Fault::Proxy));
+        let share = [0.15, 0.3, 0.5][rng.random_range(0..3)];
+        let mut steps: Vec<_> = faults.map(Step::Fault).filter(|_| rng.random_bool(share)).collect();
         steps.extend(Tool::ALL.into_iter().map(Step::Tool).filter(|_| rng.random_bool(0.5)));
-        for task in Task::ALL.into_iter().filter(|task| groups > 0 || !task.needs_groups()) {
-            steps.extend(vec![Step::Task(task); if rng.random_bool(0.6) { task.weight() } else { 0 }]);
-        }
+        let possible = Task::ALL.into_iter().filter(|task| groups > 0 || !task.needs_groups());
+        let tasks =
+            possible.filter(|_| rng.random_bool(0.5)).flat_map(|task| vec![task; task.weight()]).collect();
         steps.push(Step::Fault(Fault::PowerFailure));
         Self {
-            nodes: [3, 3, 4, 5][rng.random_range(0..4)],
+            nodes: if groups > 0 { [3, 4, 5, 5] } else { [3, 3, 3, 5] }[rng.random_range(0..4)],
             groups,
             clients: rng.random_range(2..6),
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
-            recovers: rng.random_bool(0.25),
+            ending: [Ending::Order, Ending::Blackout, Ending::Blackout, Ending::Recovery]
+                [rng.random_range(0..4)],
+            credentials: Credentials::new(access),
+            first_version: match rng.random_range(0..8) {
+                0 => ClusterVersion::FIRST,
+                1 => ClusterVersion::SESSIONS,
+                _ => ClusterVersion::NEWEST,
+            },
+            distance: Duration::from_millis(if rng.random_bool(0.4) { rng.random_range(10..80) } else { 0 }),
             spreads_leaders: rng.random(),
             conditions,
             config,
             steps,
+            tasks,
         }
+    }
+
+    /// The configuration for one start of a node. Nodes take their snapshots at different entries.
+    pub(crate) fn config_of_a_start(&self, rng: &mut SmallRng) -> Config {
+        let snapshot_every_entries =
+            self.config.snapshot_every_entries.map(|most| rng.random_range(10..=most));
+        Config { seed: rng.random(), snapshot_every_entries, ..self.config.clone() }
     }
 }

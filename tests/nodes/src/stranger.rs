@@ -8,11 +8,12 @@ use std::time::Duration;
 use openraft_adapters::simulation::sleep;
 use openraft_node::Node;
 
+use crate::ask::ask;
 use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::During;
 use crate::proxy::divert;
-use crate::scene::{Admits, Scene, ask, cluster_in};
+use crate::scene::{Admits, Scene, cluster_in};
 
 /// Lets the other nodes find a stranger where node `id` was.
 pub(crate) async fn take_address(scene: &Scene, number: u64, id: u64, duration: Duration) {

@@ -5,8 +5,15 @@ use std::time::Duration;
 
 use openraft_adapters::simulation::{DiskCounts, sleep};
 
+use crate::absence::Absence;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
+
+/// A node that stops must name the fault of its disk, in one of these words.
+const FAILURE: &[&str] = &["Input/output error"];
+const NO_ROOM: &[&str] = &["No space left", "no storage space", "MiB left"];
+const DAMAGE: &[&str] =
+    &["damaged", "Input/output error", "cannot be read", "set back", "holds no store", "written in format"];
 
 #[derive(Default)]
 struct Unit {
@@ -37,13 +44,14 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     ] {
         happened.then(|| scene.count(event, 0));
     }
-    if scene.book().held.contains(&id) {
+    scene.book().settled.remove(&id);
+    let away = scene.book().away.clone().filter(|(_, how)| !matches!(how, Absence::CutOff(_)));
+    if scene.book().held.contains(&id) || away.is_some_and(|(away, _)| away == id) {
         unit.due = None;
         return;
     }
     let (has_failed, was_full) =
         (counts.failures > unit.at_start.failures, counts.refusals > unit.at_start.refusals);
-    let is_damaged = scene.book().damaged == Some(id);
     let failed_group =
         scene.cluster.look(id, |node| node.groups().list().into_iter().find(|info| info.role == "failed"));
     let cause = match failed_group {
@@ -53,13 +61,15 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
         scene.tell(format_args!("node {id}: {cause}"));
-        if !has_failed && !was_full && !is_damaged {
-            scene.fail(format!("node {id} has a sound disk, and says: {cause}"));
+        let reasons = [(has_failed, FAILURE), (was_full, NO_ROOM), (scene.is_damaged(id), DAMAGE)];
+        if !reasons.iter().any(|(is_so, words)| *is_so && words.iter().any(|word| cause.contains(word))) {
+            scene.fail(format!("node {id} stops for a reason that no fault has caused: {cause}"));
         }
     }
     // After a failure of its disk, an alert makes the operator restart the node.
     let runs = scene.program(id).is_some();
     if runs && !has_failed && cause.is_none() {
+        scene.book().settled.insert(id);
         return;
     }
     let pause = || match (runs || cause.is_some(), scene.chance.one_in(4)) {

@@ -7,10 +7,11 @@ use futures::TryStreamExt;
 use openraft_adapters::system::fs::{self, File};
 use openraft_node::{Backup, BackupError, Consistency, Node};
 
+use crate::ask::{ask, ask_group, confirmed_state};
 use crate::faults::victim;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
-use crate::scene::{Admits, Scene, ask, cluster_in, confirmed_state, directory, group_of, raft_of};
+use crate::scene::{Admits, Scene, cluster_in, directory};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tool {
@@ -18,12 +19,14 @@ pub(crate) enum Tool {
     Snapshot,
     Transfer,
     RaiseVersion,
+    /// Switches it on or off.
+    RequireToken,
     Ready,
 }
 
 impl Tool {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Backup, Self::Snapshot, Self::Transfer, Self::RaiseVersion, Self::Ready];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Backup, Self::Snapshot, Self::Transfer, Self::RaiseVersion, Self::RequireToken, Self::Ready];
 }
 
 pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
@@ -31,40 +34,43 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
     if scene.book().twin == Some((group, id)) {
         return;
     }
-    let to = scene.pick(scene.holders(group));
-    let order = async move |node: Node<Ledger>| match tool {
-        Tool::Snapshot => {
-            let raft = raft_of(&node, group).ok_or("no replica")?;
-            raft.trigger().snapshot().await.map(drop).map_err(|fatal| fatal.to_string())
-        }
-        Tool::Transfer if group == 0 => {
-            node.transfer_leader(to).await.map(drop).map_err(|error| error.to_string())
-        }
-        Tool::Transfer => {
-            group_of(&node, group)?.transfer_leader(to).await.map(drop).map_err(|error| error.to_string())
-        }
-        _ => node.raft_node().raise_version(None).await.map(drop).map_err(|error| error.to_string()),
-    };
+    scene.tell(format_args!("{number}: node {id} gets the order {tool:?} for the group {group}"));
+    let (cluster, to, is_on) = (&scene.cluster, scene.pick(scene.holders(group)), scene.chance.one_in(2));
+    // Each may be refused.
     match tool {
         Tool::Backup => {
             // Like a script that saves the state after each of its changes.
             let rounds = 1 + scene.below(3);
             for round in 1..=rounds {
-                let write = scene.new_write();
-                let name = write.name;
-                if ask(&scene.cluster, id, async |node| node.write(write).await).await.is_ok() {
-                    scene.book().groups.entry(0).or_default().acknowledged.insert(name);
-                }
-                back_up(&scene, number, id, round == rounds).await;
+                scene.write(id, 0).await.ok();
+                back_up(&scene, id, round == rounds).await;
             }
         }
         Tool::Ready => probe(&scene, id).await,
-        Tool::Snapshot | Tool::Transfer | Tool::RaiseVersion => {
-            scene.tell(format_args!("{number}: node {id} gets the order {tool:?} for the group {group}"));
-            // Each may be refused.
-            let _ = ask(&scene.cluster, id, order).await;
+        Tool::Snapshot => {
+            ask_group(cluster, (id, group), async |replica| replica.raft().trigger().snapshot().await)
+                .await
+                .ok();
         }
+        Tool::Transfer => {
+            ask_group(cluster, (id, group), async move |replica| replica.transfer_leader(to).await)
+                .await
+                .ok();
+        }
+        Tool::RequireToken => {
+            ask(cluster, id, async move |node| node.raft_node().set_token_required(is_on).await).await.ok();
+        }
+        Tool::RaiseVersion => raise_version(&scene, id).await,
     }
+}
+
+async fn raise_version(scene: &Scene, id: u64) {
+    let raised = ask(&scene.cluster, id, async |node| node.raft_node().raise_version(None).await).await.ok();
+    let before = scene.book().version;
+    if raised > before.max(Some(scene.settings.first_version)) {
+        scene.count(Event::RaisedVersion, 0);
+    }
+    scene.book().version = before.max(raised);
 }
 
 /// A node that says that it is ready has all writes that were acknowledged before it was asked.
@@ -79,10 +85,8 @@ async fn probe(scene: &Scene, id: u64) {
 
 /// Takes a backup. With `restores`, restores it on another machine, and checks that it has every write that
 /// was acknowledged before it was asked for.
-async fn back_up(scene: &Scene, number: u64, id: u64, restores: bool) {
-    scene.tell(format_args!("{number}: a backup is taken from node {id}"));
-    let groups_of_node =
-        || scene.groups().into_iter().skip(1).filter(|group| scene.sound_holders(*group).contains(&id));
+async fn back_up(scene: &Scene, id: u64, restores: bool) {
+    let groups_of_node = || scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id));
     let (due, groups): (_, Vec<_>) = (scene.acknowledged(0), groups_of_node().collect());
     let take = async |node: Node<Ledger>| {
         let pieces = node.raft_node().backup(Consistency::Linearizable).await?;

@@ -3,41 +3,44 @@
 use openraft_node::Node;
 use openraft_simulation::history;
 
+use crate::ask::{ask, confirmed_state};
+use crate::groups::{settle, without_strays};
 use crate::ledger::Ledger;
-use crate::operator::{settle, without_replica};
-use crate::scene::{SECOND, Scene, ask, confirmed_state, group_of};
+use crate::scene::{SECOND, Scene};
 
-/// Waits until every sound replica serves, and checks its state.
+/// Waits until a replica serves, and checks its state.
+pub(crate) async fn serves(scene: &Scene, id: u64, group: u64) {
+    scene.until(format!("writing to the group {group}"), || scene.write(id, group)).await;
+    let due = scene.acknowledged(group);
+    let read = || confirmed_state(&scene.cluster, id, group);
+    let state = scene.until(format!("reading the group {group}"), read).await;
+    scene.check(format_args!("node {id}"), group, &state, &due);
+}
+
+/// The same for every sound replica that is not away.
 pub(crate) async fn all_serve(scene: &Scene) {
     for group in scene.groups() {
-        for id in scene.sound_holders(group) {
-            let write = || {
-                let write = scene.new_write();
-                ask(&scene.cluster, id, async move |node| match group {
-                    0 => node.write(write).await.map_err(|error| error.to_string()),
-                    _ => group_of(&node, group)?.write(write).await.map_err(|error| error.to_string()),
-                })
-            };
-            scene.until(format!("writing to the group {group}"), write).await;
-            let due = scene.acknowledged(group);
-            let read = || confirmed_state(&scene.cluster, id, group);
-            let state = scene.until(format!("reading the group {group}"), read).await;
-            scene.check(format_args!("node {id}"), group, &state, &due);
+        for id in scene.present(group) {
+            serves(scene, id, group).await;
         }
     }
 }
 
-/// Waits until each node has exactly the replicas that it should, and the nodes call the cluster healthy.
+/// Waits until each node has exactly the replicas that it should, all have the version that the operator was
+/// promised, and the nodes call the cluster healthy.
 pub(crate) async fn all_in_order(scene: &Scene) {
-    let destroyed = scene.book().destroyed.clone();
+    let promised = scene.book().version;
     for group in scene.groups() {
         settle(scene, group).await;
+        let has_version = async || {
+            let metrics = scene.metrics(scene.any_present(group), group);
+            let version = metrics.map(|metrics| metrics.membership.membership.version());
+            if version >= promised { Ok(()) } else { Err(format!("it has {version:?}")) }
+        };
+        scene.until(format!("raising the version of the group {group}"), has_version).await;
     }
     for id in scene.members() {
-        let others = scene.groups().into_iter().filter(|group| !scene.holders(*group).contains(&id));
-        for group in others.chain(destroyed.clone()) {
-            without_replica(scene, group, id).await;
-        }
+        without_strays(scene, id).await;
         let health = async |node: Node<Ledger>| {
             node.raft_node().check_ready().await?;
             let faults = node.raft_node().groups_health(2 * SECOND).await.faults();

@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Misfit, ServerState};
+use openraft_node::engine::Replica;
+use openraft_node::{LogId, Misfit, ServerState};
 
-use crate::meetings::Event;
-use crate::scene::{Metrics, SECOND, Scene, peek};
+use crate::ask::peek;
+use crate::meetings::{During, Event};
+use crate::scene::{Metrics, SECOND, Scene};
 
 /// What was last seen of a replica.
 #[derive(Default)]
 struct Seen {
     repaired_entries: u64,
     purged: Option<u64>,
+    snapshot: Option<LogId<u64>>,
     misfit: Option<Misfit>,
+    /// The replica, and the last entry that it has applied in any of its lives.
+    applied: Option<(Replica<u64>, u64)>,
 }
 
 pub(crate) async fn watch(scene: Scene) {
@@ -25,6 +30,7 @@ pub(crate) async fn watch(scene: Scene) {
         if let Some(panic) = scene.cluster.world().take_panics().first() {
             scene.fail(format!("a task has panicked: {panic}"));
         }
+        scene.members().into_iter().for_each(|id| check_ends(&scene, id));
         for (id, group) in scene
             .members()
             .into_iter()
@@ -33,7 +39,9 @@ pub(crate) async fn watch(scene: Scene) {
             let is_twin = scene.book().twin == Some((group, id));
             let Some(metrics) = scene.metrics(id, group).filter(|_| !is_twin) else { continue };
             check_state(&scene, id, group);
-            notice(&scene, group, &metrics, replicas.entry((id, group)).or_default());
+            let seen = replicas.entry((id, group)).or_default();
+            check_reach(&scene, group, &metrics, seen);
+            notice(&scene, group, &metrics, seen);
             let term = metrics.vote.term;
             if metrics.state == ServerState::Leader {
                 match leaders.insert((group, term), id) {
@@ -55,12 +63,41 @@ pub(crate) async fn watch(scene: Scene) {
 }
 
 fn check_state(scene: &Scene, id: u64, group: u64) {
-    let found = scene.cluster.look(id, |node| peek(node, group, |state| (state.position, state.twice)));
-    let Ok(Some((position, twice))) = found else { return };
+    let found = peek(&scene.cluster, (id, group), |state| (state.position, state.twice));
+    let Some((position, twice)) = found else { return };
     let compared = scene.book().groups.get_mut(&group).and_then(|known| known.compare(position).err());
     if let Some(what) = twice.map(|name| format!("applied the write {name} twice")).or(compared) {
         scene.fail(format!("in the group {group}, node {id} has {what}"));
     }
+}
+
+/// A node must not delete a replica that it should have, nor take a group for destroyed that goes on.
+fn check_ends(scene: &Scene, id: u64) {
+    let Ok(listed) = scene.cluster.look(id, |node| node.groups().list()) else { return };
+    for group in scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id)) {
+        if listed.iter().all(|info| info.group != group) {
+            scene.fail(format!("node {id} has deleted its replica of the group {group}"));
+        }
+    }
+    for group in listed.iter().filter(|info| info.role == "destroyed").map(|info| info.group) {
+        if scene.book().groups.get(&group).is_some_and(|known| !known.had_twin.contains(&id)) {
+            scene.fail(format!("node {id} takes the group {group} for destroyed"));
+        }
+    }
+}
+
+/// A replica that takes part in its group must have all entries that it has ever applied.
+fn check_reach(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+    let (id, Some(replica)) = (metrics.id, scene.replica(metrics.id, group)) else { return };
+    let can_know = scene.book().older != Some(id);
+    let before = seen.applied.filter(|(of, _)| *of == replica && can_know).map(|(_, index)| index);
+    let reach = metrics.last_log.max(metrics.snapshot).map(|last| last.index);
+    if metrics.misfit.is_none() && reach < before {
+        scene.fail(format!(
+            "node {id} takes part in the group {group} with a log up to {reach:?}, and had applied {before:?}"
+        ));
+    }
+    seen.applied = before.max(metrics.applied.map(|applied| applied.index)).map(|index| (replica, index));
 }
 
 fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
@@ -69,6 +106,12 @@ fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
         scene.tell(format_args!("node {id} has repaired entries of the group {group}"));
         scene.count(Event::Repair, group);
     }
+    if metrics.damaged.is_some() || metrics.repaired_entries > seen.repaired_entries {
+        scene.lasts(During::Repair, SECOND / 4);
+    }
+    if metrics.snapshot > seen.snapshot {
+        scene.count(Event::Snapshot, group);
+    }
     if purged > seen.purged {
         scene.count(Event::Purge, group);
     }
@@ -76,7 +119,7 @@ fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
         scene.tell(format_args!("node {id} takes no part in the group {group}: {misfit:?}"));
         scene.count(Event::Misfit, group);
     }
-    let is_damaged = scene.book().damaged == Some(id);
+    let is_damaged = scene.is_damaged(id);
     // A store that was removed and added again meanwhile is another one.
     let misfit = metrics.misfit.filter(|misfit| *misfit != Misfit::OtherStore);
     if misfit == Some(Misfit::Contradicted)
@@ -86,5 +129,6 @@ fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
             misfit.map_or(format!("entry {:?} is damaged", metrics.damaged), |misfit| format!("{misfit:?}"));
         scene.fail(format!("node {id} reports of the group {group} what no fault has caused: {found}"));
     }
-    *seen = Seen { repaired_entries: metrics.repaired_entries, purged, misfit: metrics.misfit };
+    let Metrics { repaired_entries, snapshot, misfit, .. } = *metrics;
+    *seen = Seen { repaired_entries, purged, snapshot, misfit, ..*seen };
 }

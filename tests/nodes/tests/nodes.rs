@@ -1,5 +1,6 @@
 //! Stories of whole nodes on virtual time, and a few seeds of the simulation.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
@@ -62,7 +63,7 @@ async fn a_new_node_joins_and_gets_the_state() {
 async fn a_node_that_cannot_start_says_why() {
     let cluster = Cluster::start(1, 4).await;
     cluster.shutdown(1).await;
-    cluster.machine(1).disk().cut(&std::path::Path::new(Cluster::DIRECTORY).join("db"), 0);
+    cluster.machine(1).disk().cut(&file("db"), 0);
     let down = cluster.restart(1).await.unwrap_err();
     assert!(down.to_string().contains("the file db is empty or gone"), "{down}");
 }
@@ -112,4 +113,61 @@ async fn a_leader_that_shuts_down_leaves_no_client_waiting() {
         let (longest, ()) = futures::join!(futures::future::join_all(readers), stopping);
         assert!(longest.iter().all(|longest| *longest < SECOND), "seed {seed}: {longest:?}");
     }
+}
+
+/// Four nodes, each with a replica of the group 1, which node 4 leads.
+async fn with_a_group(seed: u64) -> Cluster {
+    let cluster = Cluster::start(4, seed).await;
+    cluster.on(4, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
+    for id in 1..=3 {
+        let members = [cluster.address(4).to_string()];
+        cluster.on(id, async |node| node.groups().join(1, members).await.map(drop)).await.unwrap().unwrap();
+    }
+    sleep(3 * SECOND).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_leaves_a_group_although_the_first_member_hangs() {
+    let cluster = with_a_group(1).await;
+    cluster.machine(1).program().unwrap().pause();
+    cluster.on(2, async |node| node.groups().leave(1).await).await.unwrap().unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // This is the clock that is tested.
+async fn a_simulated_program_cannot_read_real_time() {
+    let program = Cluster::start(1, 1).await.machine(1).program().unwrap();
+    let (outside, inside) = (std::time::Instant::now(), program.call(std::time::Instant::now));
+    std::thread::sleep(Duration::from_millis(1));
+    assert_eq!(program.call(std::time::Instant::now), inside);
+    assert!(std::time::Instant::now() > outside);
+}
+
+fn file(name: &str) -> PathBuf {
+    Path::new(Cluster::DIRECTORY).join(name)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_has_lost_its_marker_is_called_damaged() {
+    let cluster = Cluster::start(1, 4).await;
+    cluster.shutdown(1).await;
+    cluster.machine(1).disk().remove(&file("openraft-store"));
+    let down = cluster.restart(1).await.unwrap_err();
+    assert!(down.to_string().contains("it is damaged, because the file openraft-store is gone"), "{down}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_has_lost_its_whole_log_asks_to_be_replaced() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    cluster.shutdown(3).await;
+    // Without node 2, it cannot form the cluster again.
+    cluster.shutdown(2).await;
+    cluster.machine(3).disk().remove(&file("log/00000001.segment"));
+    cluster.restart(3).await.unwrap();
+    sleep(3 * SECOND).await;
+    let status = cluster.look(3, |node| node.status()).unwrap();
+    assert!(status.waiting_for.concat().contains("member replace 3"), "{status:?}");
 }

@@ -1,0 +1,59 @@
+//! Calls of a node and of its replicas. Every failure becomes a sentence.
+
+use std::fmt::Display;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft_node::{Group, Node};
+
+use crate::ledger::Ledger;
+use crate::scene::Cluster;
+
+/// Runs `work` on a node of `cluster`.
+pub(crate) fn ask<'a, T: Send + 'static, E: Display, F>(
+    cluster: &'a Cluster,
+    id: u64,
+    work: impl FnOnce(Node<Ledger>) -> F + Send + 'a,
+) -> BoxFuture<'a, Result<T, String>>
+where
+    F: Future<Output = Result<T, E>> + Send + 'static,
+{
+    let work =
+        move |node| work(node).map(move |done| done.map_err(|error| format!("node {id}: {error}"))).boxed();
+    cluster.on(id, work).map(|done| done.map_err(|down| down.to_string())?).boxed()
+}
+
+/// Runs `work` on a node's replica of `group`.
+pub(crate) fn ask_group<'a, T: Send + 'static, E: Display, F>(
+    cluster: &'a Cluster,
+    (id, group): (u64, u64),
+    work: impl FnOnce(Group<Ledger>) -> F + Send + 'a,
+) -> BoxFuture<'a, Result<T, String>>
+where
+    F: Future<Output = Result<T, E>> + Send + 'static,
+{
+    ask(cluster, id, move |node| match node.group(group) {
+        Some(replica) => work(replica).map(|done| done.map_err(|error| error.to_string())).boxed(),
+        None => std::future::ready(Err(format!("no replica of the group {group} runs"))).boxed(),
+    })
+}
+
+/// Calls `look` with the state of a node's replica of `group`, if that runs.
+pub(crate) fn peek<T>(
+    cluster: &Cluster,
+    (id, group): (u64, u64),
+    look: impl FnOnce(&Ledger) -> T,
+) -> Option<T> {
+    cluster.look(id, |node| Some(node.group(group)?.peek(look))).ok()?
+}
+
+/// The state of a replica after a linearizable read.
+pub(crate) fn confirmed_state(
+    cluster: &Cluster,
+    id: u64,
+    group: u64,
+) -> BoxFuture<'_, Result<Ledger, String>> {
+    ask_group(cluster, (id, group), async |replica| {
+        replica.read(0, Default::default()).await.map(|_| replica.peek(Ledger::clone))
+    })
+}

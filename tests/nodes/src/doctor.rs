@@ -1,0 +1,130 @@
+//! Examines the directory of a stopped node as `doctor` does, and checks what the examination says.
+
+use std::collections::BTreeMap;
+
+use openraft_node::{Examination, GroupExamination};
+
+use crate::faults::victim;
+use crate::meetings::Event;
+use crate::scene::{Scene, directory};
+
+/// How a node is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Shutdown,
+    Kill,
+    /// The power fails after the device has written the page cache.
+    IdlePowerFailure,
+    PowerFailure,
+}
+
+/// A node that the operator has stopped. It is started again when this value is dropped.
+pub(crate) struct Stopped<'a> {
+    scene: &'a Scene,
+    pub(crate) id: u64,
+    pub(crate) how: Stop,
+    /// The last entry that each replica had applied, of those that took part in their groups.
+    pub(crate) applied: BTreeMap<u64, u64>,
+}
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.scene.book().held.remove(&self.id);
+    }
+}
+
+impl<'a> Stopped<'a> {
+    /// Stops node `id` in some way.
+    pub(crate) async fn somehow(scene: &'a Scene, id: u64) -> Self {
+        let ways = [Stop::Shutdown, Stop::Kill, Stop::IdlePowerFailure, Stop::PowerFailure];
+        Self::by(scene, id, scene.pick(ways).expect("there are ways")).await
+    }
+
+    pub(crate) async fn by(scene: &'a Scene, id: u64, how: Stop) -> Self {
+        let applied = |group| {
+            let metrics = scene.metrics(id, group).filter(|metrics| metrics.misfit.is_none())?;
+            Some((group, metrics.applied?.index))
+        };
+        let applied = scene.groups_of(id).into_iter().filter_map(applied).collect();
+        scene.tell(format_args!("node {id} is stopped: {how:?}"));
+        scene.book().held.insert(id);
+        let machine = scene.cluster.machine(id);
+        match how {
+            Stop::Shutdown => scene.cluster.shutdown(id).await,
+            Stop::Kill | Stop::IdlePowerFailure => machine.kill(),
+            Stop::PowerFailure => machine.cut_power(),
+        }
+        machine.disk().write_back();
+        if how == Stop::IdlePowerFailure {
+            machine.cut_power();
+        }
+        Self { scene, id, how, applied }
+    }
+
+    /// Reads the directory. If that is called intact, it must have all that the node had applied.
+    pub(crate) async fn examine(&self) -> Result<Examination, String> {
+        let Self { scene, id, .. } = *self;
+        let machine = scene.cluster.machine(id);
+        let fingerprint = || machine.disk().copy(directory()).map(|copy| copy.fingerprint());
+        let found = loop {
+            let (before, counts) = (fingerprint(), machine.disk().counts());
+            let program = machine.start();
+            let found = program.run(Examination::read(directory())).await;
+            program.kill();
+            // Otherwise a fault has hit the tool.
+            if let Some(found) = found.filter(|_| machine.disk().counts().failures == counts.failures) {
+                // After a failed write, the page cache may have shown what the device lacks.
+                if fingerprint() != before && counts.failures == 0 {
+                    scene.fail(format!("an examination has changed the directory of node {id}"));
+                }
+                break found.map_err(|error| error.to_string());
+            }
+            scene.count(Event::InterruptedTool, 0);
+        };
+        scene.count(Event::Examination, 0);
+        scene.tell(format_args!("the examination of node {id} finds {:?}", damage_in(&found)));
+        if let Ok(found) = &found
+            && !found.is_damaged()
+            && let Err(lack) = self.is_whole(found)
+        {
+            scene.fail(format!("an examination calls the directory of node {id} intact, and it {lack}"));
+        }
+        found
+    }
+
+    fn is_whole(&self, found: &Examination) -> Result<(), String> {
+        for (&group, &applied) in &self.applied {
+            let replica = found.group(group).filter(|replica| !replica.has_ended);
+            let replica = replica.ok_or_else(|| format!("lacks the group {group}"))?;
+            if replica.last_log_id.max(replica.snapshot).is_none_or(|last| last.index < applied) {
+                return Err(format!(
+                    "lacks the entry {applied} of the group {group}, which the node had applied"
+                ));
+            }
+            if (if group == 0 { &found.cluster_id } else { &replica.group_id }).is_none() {
+                return Err(format!("lacks the id of the group {group}"));
+            }
+        }
+        let own = self.scene.groups_of(self.id);
+        let is_stray = |replica: &&GroupExamination| !replica.has_ended && !own.contains(&replica.group);
+        found.groups.iter().find(is_stray).map_or(Ok(()), |replica| {
+            Err(format!("has a replica of the group {}, which the node had given up", replica.group))
+        })
+    }
+}
+
+/// What an examination has found to be damaged.
+pub(crate) fn damage_in(found: &Result<Examination, String>) -> Vec<&String> {
+    match found {
+        Ok(found) => found.damage.iter().chain(found.groups.iter().flat_map(|group| &group.damage)).collect(),
+        Err(error) => vec![error],
+    }
+}
+
+pub(crate) async fn examine_sound_node(scene: &Scene) {
+    let id = victim(scene);
+    let found = Stopped::somehow(scene, id).await.examine().await;
+    if let [first, ..] = damage_in(&found)[..] {
+        scene.fail(format!("an examination finds damage on the sound disk of node {id}: {first}"));
+    }
+}

@@ -1,0 +1,221 @@
+//! What the operator does with groups: creates, moves and destroys them. It leaves out the node that is away.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use openraft_adapters::Env;
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Discard, GroupError, Node};
+
+use crate::ask::{ask, ask_group};
+use crate::ledger::Ledger;
+use crate::meetings::Event;
+use crate::scene::{SECOND, Scene};
+use crate::{absence, twin};
+
+/// Waits until the committed membership of `group` has exactly its holders as voters, each with the store that
+/// it runs on.
+pub(crate) async fn settle(scene: &Scene, group: u64) {
+    let attempt = async || {
+        let (holders, asked) = (scene.holders(group), scene.any_present(group));
+        let metrics = scene.metrics(asked, group).ok_or(format!("node {asked} runs no replica"))?;
+        let membership = &metrics.membership.membership;
+        let is_member = |id: &u64| {
+            scene.is_away(*id) || scene.replica(*id, group).is_some_and(|replica| membership.knows(&replica))
+        };
+        let is_final = metrics.membership.log_id <= metrics.committed && !membership.is_joint();
+        if !is_final || membership.voter_ids() != holders || !holders.iter().all(is_member) {
+            return Err(format!(
+                "the voters should be the replicas on {holders:?}, and node {asked} has {membership:?}"
+            ));
+        }
+        Ok(())
+    };
+    scene.until(format!("waiting for the group {group}"), attempt).await;
+}
+
+/// Lets node `id` join `group`, and waits until it votes.
+pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
+    if scene.book().twin == Some((group, id)) {
+        twin::destroy(scene).await;
+    }
+    let others = scene.holders(group).into_iter().filter(|other| *other != id);
+    let addresses: Vec<_> = others.map(|other| scene.cluster.address(other).to_string()).collect();
+    let attempt = || {
+        let addresses = addresses.clone();
+        ask(&scene.cluster, id, async move |node| {
+            let joined = Env::tokio().timeout(10 * SECOND, node.groups().join(group, addresses)).await;
+            joined.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
+        })
+    };
+    scene.until(format!("node {id} joins the group {group}"), attempt).await;
+    scene.book().groups.entry(group).or_default().holders.insert(id);
+    scene.tell(format_args!("node {id} has joined the group {group}"));
+    scene.count(Event::Join, group);
+    settle(scene, group).await;
+}
+
+/// Creates `count` groups at once, on the same nodes. Returns their numbers.
+pub(crate) async fn create(scene: &Scene, count: u64, replicas: usize) -> Vec<u64> {
+    let mut holders = BTreeSet::new();
+    while holders.len() < replicas {
+        holders.extend(scene.pick(scene.members()));
+    }
+    join_all((0..count).map(|_| create_on(scene, &holders))).await
+}
+
+async fn create_on(scene: &Scene, holders: &BTreeSet<u64>) -> u64 {
+    let first = scene.pick(holders.clone()).expect("there are replicas");
+    let group = {
+        let mut book = scene.book();
+        book.last_group += 1;
+        book.last_group
+    };
+    scene.tell(format_args!("the group {group} is created on node {first}"));
+    let attempt = || ask(&scene.cluster, first, async move |node| node.groups().lead(group).await.map(drop));
+    scene.until(format!("creating the group {group}"), attempt).await;
+    scene.book().groups.entry(group).or_default().holders.insert(first);
+    for id in holders.iter().filter(|id| **id != first) {
+        join(scene, group, *id).await;
+    }
+    group
+}
+
+/// One of the members that have no replica of `group`.
+pub(crate) fn any_vacant(scene: &Scene, group: u64) -> Option<u64> {
+    scene.pick((&scene.members() - &scene.holders(group)).into_iter().filter(|id| !scene.is_away(*id)))
+}
+
+/// Adds a replica of `group` on another node, if there is one. Then takes that of `from` away, or with `None`
+/// any, perhaps the new one.
+pub(crate) async fn move_replica(scene: &Scene, group: u64, from: Option<u64>) {
+    let Some(to) = any_vacant(scene, group) else { return };
+    join(scene, group, to).await;
+    sleep(scene.millis(0, 4_000) * scene.below(2) as u32).await;
+    let any = scene.pick(scene.holders(group).into_iter().filter(|id| !scene.is_damaged(*id)));
+    let any = if scene.chance.one_in(3) { Some(to) } else { any };
+    take_away(scene, group, from.or(any).expect("a group has replicas")).await;
+}
+
+/// Moves all replicas of `group` to other nodes. If there are too few, some nodes get theirs back later.
+pub(crate) async fn move_all(scene: &Scene, group: u64) {
+    let moving = async {
+        let mut old = Vec::from_iter(scene.holders(group));
+        while let Some(to) = any_vacant(scene, group).filter(|_| scene.holders(group).len() < 6) {
+            join(scene, group, to).await;
+        }
+        if scene.holders(group).len() > old.len() {
+            // The others need their majority.
+            old.sort_by_key(|id| !scene.is_away(*id));
+            for id in old {
+                take_away(scene, group, id).await;
+            }
+        }
+    };
+    absence::perhaps_during(scene, group, 3, moving).await;
+    while let Some(to) = any_vacant(scene, group).filter(|_| scene.holders(group).len() < 3) {
+        join(scene, group, to).await;
+    }
+}
+
+/// Takes the replica of `group` from node `from`, in one of the ways that there are.
+async fn take_away(scene: &Scene, group: u64, from: u64) {
+    scene.book().groups.entry(group).or_default().holders.remove(&from);
+    scene.count(Event::Leave, group);
+    // A replica that is discarded counts as a voter until it is removed. So two others are needed.
+    let has_two = scene.holders(group).len() >= 2;
+    let way = match scene.below(4) {
+        _ if scene.is_away(from) => 1,
+        0 if scene.book().away.is_some() || !has_two => 1,
+        way => way,
+    };
+    let verb = ["discards", "is removed from", "leaves"][way.min(2) as usize];
+    let what = format!("node {from} {verb} the group {group}");
+    scene.tell(&what);
+    let gone = |result| match result {
+        Err(GroupError::NoReplica { .. }) => Ok(()),
+        result => result,
+    };
+    if way == 0 {
+        let discard = async move |node: Node<Ledger>| {
+            gone(node.raft_node().discard(Discard::of(group)).await.map(drop))
+        };
+        scene.until(&what, || ask(&scene.cluster, from, discard)).await;
+    }
+    if way <= 1 {
+        remove_member(scene, group, from).await;
+    } else {
+        let leave = async move |node: Node<Ledger>| gone(node.groups().leave(group).await);
+        scene.until(&what, || ask(&scene.cluster, from, leave)).await;
+    }
+    settle(scene, group).await;
+    if !scene.is_away(from) {
+        without_replica(scene, group, from).await;
+        // Like a program that calls `lead` at every start.
+        if scene.chance.one_in(2) {
+            twin::create(scene, group, from).await;
+        }
+    }
+}
+
+/// Removes node `id` from `group`. The operator may ask a node that is cut off from the others.
+pub(crate) async fn remove_member(scene: &Scene, group: u64, id: u64) {
+    let attempt = || {
+        let cut_off = scene.book().cut_off().filter(|away| *away != id && !scene.chance.one_in(4));
+        let asked = cut_off.filter(|away| scene.holders(group).contains(away));
+        let asked = asked.unwrap_or_else(|| scene.any_present(group));
+        ask_group(&scene.cluster, (asked, group), async move |replica| replica.remove_member(id).await)
+    };
+    scene.until(format!("removing node {id} from the group {group}"), attempt).await;
+}
+
+/// Waits until node `id` has removed its replica of `group`.
+async fn without_replica(scene: &Scene, group: u64, id: u64) {
+    let look = async move |node: Node<Ledger>| {
+        let found =
+            node.groups().list().into_iter().find(|info| info.group == group && info.role != "destroyed");
+        found.map_or(Ok(()), |info| Err(format!("{info:?}")))
+    };
+    let what = format!("node {id} removes its replica of the group {group}");
+    scene.until(what, || ask(&scene.cluster, id, look)).await;
+}
+
+/// Waits until node `id` has only the replicas that it should have, and perhaps a twin.
+pub(crate) async fn without_strays(scene: &Scene, id: u64) {
+    let destroyed = scene.book().destroyed.clone();
+    let twin = scene.book().twin;
+    let is_stray = |group: &u64| !scene.holders(*group).contains(&id) && twin != Some((*group, id));
+    for group in scene.groups().into_iter().skip(1).filter(is_stray).chain(destroyed) {
+        without_replica(scene, group, id).await;
+    }
+}
+
+/// Destroys `group`, or many groups that are created for it.
+pub(crate) async fn destroy(scene: &Scene, group: u64) {
+    let doomed = if scene.chance.one_in(3) {
+        vec![group]
+    } else {
+        create(scene, 8 + scene.below(28), scene.members().len().min(4)).await
+    };
+    let destroying = async {
+        join_all(doomed.iter().map(|group| destroy_one(scene, *group))).await;
+    };
+    absence::perhaps_during(scene, doomed[0], 6, destroying).await;
+}
+
+async fn destroy_one(scene: &Scene, group: u64) {
+    scene.tell(format_args!("the group {group} is destroyed"));
+    scene.count(Event::Destruction, group);
+    let holders = scene.present(group);
+    scene.book().groups.remove(&group);
+    scene.book().destroyed.insert(group);
+    let destroy = async move |node: Node<Ledger>| match node.groups().destroy(group).await {
+        Err(GroupError::Destroyed { .. }) => Ok(()),
+        result => result,
+    };
+    let attempt = || ask(&scene.cluster, scene.pick(holders.clone()).expect("a group has replicas"), destroy);
+    scene.until(format!("destroying the group {group}"), attempt).await;
+    for id in holders {
+        without_replica(scene, group, id).await;
+    }
+}

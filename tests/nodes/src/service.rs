@@ -1,0 +1,67 @@
+//! Fails a node while nothing else goes wrong, and checks that the others serve again soon.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft_adapters::Env;
+use openraft_adapters::simulation::sleep;
+use openraft_node::Node;
+
+use crate::ask::ask;
+use crate::doctor::{Stop, Stopped};
+use crate::faults::leader;
+use crate::ledger::Ledger;
+use crate::meetings::Event;
+use crate::scene::{SECOND, Scene};
+use crate::verdict::all_serve;
+
+/// How long a group may go without a write after its leader has failed. It is enough for the watch, a few
+/// elections, and a write that was sent to the old leader.
+const FAILOVER: Duration = Duration::from_secs(12);
+
+pub(crate) async fn lose_a_node(scene: &Scene) {
+    scene.calm_down();
+    sleep(SECOND / 2).await;
+    while !scene.members().into_iter().all(|id| scene.is_away(id) || scene.book().settled.contains(&id)) {
+        sleep(SECOND / 2).await;
+    }
+    all_serve(scene).await;
+    if !scene.chance.one_in(4) {
+        scene.let_rest().await;
+    }
+    let present = scene.present(0);
+    let leads = scene.pick(scene.groups()).and_then(|group| leader(scene, group));
+    let id = leads.filter(|id| present.contains(id)).unwrap_or_else(|| scene.any_present(0));
+    let how = if scene.chance.one_in(3) { Stop::Kill } else { Stop::PowerFailure };
+    let stopped = Stopped::by(scene, id, how).await;
+    scene.count(Event::Failover, 0);
+    join_all(scene.groups().into_iter().map(|group| judge(scene, group, id))).await;
+    drop(stopped);
+    let mut book = scene.book();
+    (book.is_calm, book.is_quiet) = (false, false);
+}
+
+/// A group with a majority takes a write. Of one without, the nodes say so.
+async fn judge(scene: &Scene, group: u64, failed: u64) {
+    let mut running = scene.present(group);
+    running.remove(&failed);
+    let Some(id) = scene.pick(running.clone()) else { return };
+    if 2 * running.len() > scene.holders(group).len() {
+        let write = scene.until(format!("writing to the group {group}"), || scene.write(id, group));
+        if Env::tokio().timeout(FAILOVER, write).await.is_err() {
+            let cause = scene.obstacle.lock().clone();
+            scene.fail(format!(
+                "the group {group} has a majority, and takes no write for {FAILOVER:?}; {cause}"
+            ));
+        }
+        return;
+    }
+    let seems_healthy = async move |node: Node<Ledger>| match group {
+        0 => node.raft_node().check_ready().await,
+        _ if node.raft_node().groups_health(SECOND).await.leaderless.contains(&group) => Err(String::new()),
+        _ => Ok(()),
+    };
+    if ask(&scene.cluster, id, seems_healthy).await.is_ok() {
+        scene.fail(format!("node {id} calls the group {group} healthy, which has no majority"));
+    }
+}

@@ -1,0 +1,120 @@
+//! What a disk does to the files of a node, without telling anybody.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
+
+use crate::scene::{Scene, directory};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Harm {
+    Bit,
+    UnreadableBlock,
+    LostBlock,
+    Cut,
+    Emptied,
+    Gone,
+    Older,
+}
+
+impl Harm {
+    /// A store notices these, whatever else has happened to it.
+    pub(crate) const PLAIN: &[Self] = &[Self::Bit, Self::Bit, Self::Bit, Self::UnreadableBlock];
+    /// A file that a running node has open does not go away for it.
+    pub(crate) const OF_BLOCKS: &[Self] = &[Self::Bit, Self::Bit, Self::UnreadableBlock, Self::LostBlock];
+    /// These leave what could be an earlier state of the file. A store notices them by its evidence.
+    pub(crate) const SHORTENING: &[Self] = &[Self::LostBlock, Self::Cut, Self::Emptied, Self::Gone];
+    pub(crate) const ALL: &[Self] = &[
+        Self::Bit,
+        Self::UnreadableBlock,
+        Self::LostBlock,
+        Self::Cut,
+        Self::Emptied,
+        Self::Gone,
+        Self::Older,
+    ];
+}
+
+/// The files that may be hit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Files {
+    All,
+    /// For harm to several files: a loss goes unnoticed if its evidence is lost too.
+    ButEvidence,
+    Segments,
+    /// The same, but the end of the log is not hit more often than the rest.
+    SegmentsAlike,
+    Snapshots,
+}
+
+impl Files {
+    /// How often `file` is drawn, beside the others.
+    fn weight(self, file: &Path) -> usize {
+        let path = file.to_string_lossy();
+        match self {
+            _ if path.contains("set-aside") => 0,
+            _ if path.ends_with(".segment") => 4 * usize::from(self != Self::Snapshots),
+            _ if path.contains("/snapshots/") => {
+                2 * usize::from(!matches!(self, Self::Segments | Self::SegmentsAlike))
+            }
+            Self::Segments | Self::SegmentsAlike | Self::Snapshots => 0,
+            Self::ButEvidence if path.contains("evidence") => 0,
+            _ if path.ends_with("/db") => 3,
+            _ => 1,
+        }
+    }
+}
+
+/// The directory of a node.
+pub(crate) struct Target<'a> {
+    pub(crate) scene: &'a Scene,
+    pub(crate) id: u64,
+    pub(crate) disk: Disk,
+    /// An earlier copy of it.
+    pub(crate) older: Option<Image>,
+}
+
+impl<'a> Target<'a> {
+    /// The directory of a node of the cluster.
+    pub(crate) fn of(scene: &'a Scene, id: u64) -> Self {
+        let older = scene.book().copies.get(&id).cloned();
+        Self { scene, id, disk: scene.cluster.machine(id).disk().clone(), older }
+    }
+
+    /// Does one of these `harms` to one of these `files`.
+    pub(crate) fn spoil(&self, files: Files, harms: &[Harm]) {
+        let (scene, disk) = (self.scene, &self.disk);
+        let used = disk.files(directory()).into_iter().filter(|(path, _)| !disk.used_blocks(path).is_empty());
+        let used: Vec<_> = used.flat_map(|file| vec![file.clone(); files.weight(&file.0)]).collect();
+        // What is written most often fails most often.
+        let is_hot = |one_in| files != Files::SegmentsAlike && scene.chance.one_in(one_in);
+        let is_segment = |(path, _): &&(PathBuf, u64)| Files::Segments.weight(path) > 0;
+        let newest = used.iter().filter(is_segment).max_by_key(|(path, _)| disk.last_write(path));
+        let file = newest.filter(|_| is_hot(2)).or_else(|| scene.pick(&used));
+        let (Some((file, len)), Some(harm)) = (file.cloned(), scene.pick(harms)) else { return };
+        let last = disk.last_write(&file).map(|(_, block)| block).filter(|_| is_hot(3));
+        let block = last.or_else(|| scene.pick(disk.used_blocks(&file))).unwrap_or(0);
+        let tell =
+            |what: &dyn Display| scene.tell(format_args!("node {}, {}: {what}", self.id, file.display()));
+        match harm {
+            Harm::Bit => disk.flip_bit(&file, block, scene.below(u64::MAX)),
+            Harm::UnreadableBlock => disk.spoil_block(&file, block),
+            Harm::LostBlock => disk.zero_block(&file, block),
+            Harm::Cut => disk.cut(&file, (block * BLOCK_BYTES + scene.below(BLOCK_BYTES)).min(len - 1)),
+            Harm::Emptied => disk.cut(&file, 0),
+            Harm::Gone => disk.remove(&file),
+            Harm::Older => {
+                let Some(older) = self.older_copy_of(&file) else { return };
+                disk.put(&file, &older);
+            }
+        }
+        tell(&format_args!("{harm:?}, block {block}"));
+    }
+
+    fn older_copy_of(&self, file: &Path) -> Option<Image> {
+        let shelf = self.scene.cluster.world().machine();
+        shelf.disk().put(directory(), self.older.as_ref()?);
+        shelf.disk().copy(file)
+    }
+}
