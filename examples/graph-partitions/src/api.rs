@@ -11,7 +11,7 @@ use openraft_node::axum::http::{self, StatusCode};
 use openraft_node::axum::middleware::map_request_with_state;
 use openraft_node::axum::routing::{get, post};
 use openraft_node::axum::{Json, Router};
-use openraft_node::{Node, Role, StartError};
+use openraft_node::{Node, NodeBuilder, NodeTypes, OfApp, Role, StartError};
 use serde::{Deserialize, Serialize};
 
 use crate::database::Database;
@@ -205,29 +205,39 @@ pub async fn serve(
     listen: Option<String>,
     size: (u64, usize),
 ) -> Result<Served, StartError> {
-    serve_guarded(id, dir, cluster, members, listen, size, &NodeAccess::default()).await
+    serve_guarded(builder(id, dir, cluster, members, listen), size, &NodeAccess::default()).await
 }
 
-/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a
-/// partition.
-pub(crate) async fn serve_guarded(
+type Builder = NodeBuilder<NodeTypes<State>, OfApp<State>>;
+
+/// Describes a node. [`serve`] explains the arguments.
+pub(crate) fn builder(
     id: u64,
     dir: &Path,
     cluster: Vec<(u64, String)>,
     members: Vec<String>,
     listen: Option<String>,
+) -> Builder {
+    let node = Node::<State>::builder(id, dir).name("graph");
+    let node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
+    match listen {
+        Some(listen) => node.listen(listen),
+        None => node,
+    }
+}
+
+/// Like [`serve`], with certificates or a token. The node shows them too, when it asks another one about a
+/// partition.
+pub(crate) async fn serve_guarded(
+    node: Builder,
     (partitions, replicas): (u64, usize),
     access: &NodeAccess,
 ) -> Result<Served, StartError> {
     let client = Client::new(access.as_client());
-    let mut node = access.guard(Node::<State>::builder(id, dir).name("graph"));
+    let mut node = access.guard(node);
     for (role, routes) in routes() {
         let client = client.clone();
         node = node.routes_for(role, |node| router(routes, node, client));
-    }
-    node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
-    if let Some(listen) = listen {
-        node = node.listen(listen);
     }
     let node = node.start().await?;
     tokio::spawn(reconcile::run(node.clone(), DatabaseSize { partitions, replicas }));

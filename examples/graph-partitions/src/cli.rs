@@ -9,11 +9,12 @@ use clap::{Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
 use openraft_ctl::input::InputLimit;
 use openraft_ctl::serve::{AccessOptions, Stop, listed_node, start_failure};
+use openraft_node::Config;
 use openraft_node::axum::http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
-use crate::api::{Loaded, PartitionInfo, serve_guarded};
+use crate::api::{Loaded, PartitionInfo, builder, serve_guarded};
 use crate::graph::{Direction, Graph};
 use crate::{Client, Degrees, Neighbour, Reached, edges};
 
@@ -53,6 +54,11 @@ enum Task {
         /// On how many nodes each partition is
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
         replicas: u64,
+        #[command(flatten)]
+        snapshots: SnapshotOptions,
+        /// Stops when standard input ends, so that the node does not outlive the process that started it
+        #[arg(long)]
+        stop_with_stdin: bool,
         #[command(flatten)]
         access: AccessOptions,
     },
@@ -116,6 +122,23 @@ enum Task {
         #[command(flatten)]
         limit: InputLimit,
     },
+}
+
+#[derive(clap::Args)]
+struct SnapshotOptions {
+    /// After how many entries a partition takes a snapshot, if not after as many as the library chooses
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    snapshot_every: Option<u64>,
+    /// How many of the entries that a snapshot covers stay in the log
+    #[arg(long, default_value_t = Config::default().snapshot_keep_entries)]
+    snapshot_keep: u64,
+}
+
+impl SnapshotOptions {
+    fn apply(&self, config: &mut Config) {
+        config.snapshot_every_entries = self.snapshot_every.or(config.snapshot_every_entries);
+        config.snapshot_keep_entries = self.snapshot_keep;
+    }
 }
 
 #[derive(clap::Args)]
@@ -197,14 +220,26 @@ pub fn main() -> ExitCode {
 
 async fn run(task: Task) -> Result<(), String> {
     match task {
-        Task::Serve { id, data, cluster, join, listen, partitions, replicas, access } => {
-            let mut stop = Stop::listen().map_err(|failure| failure.to_string())?;
+        Task::Serve {
+            id,
+            data,
+            cluster,
+            join,
+            listen,
+            partitions,
+            replicas,
+            snapshots,
+            stop_with_stdin,
+            access,
+        } => {
+            let stop = Stop::listen().map_err(|failure| failure.to_string())?;
+            let mut stop = if stop_with_stdin { stop.with_stdin() } else { stop };
             let access = access.open().map_err(|failure| failure.to_string())?;
             access.reload_on_hangup(&mut stop);
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
-            let node = serve_guarded(id, &data, cluster, join, listen, size, &access)
-                .await
-                .map_err(|error| start_failure(error).to_string())?;
+            let node = builder(id, &data, cluster, join, listen).config(|config| snapshots.apply(config));
+            let node =
+                serve_guarded(node, size, &access).await.map_err(|error| start_failure(error).to_string())?;
             let serving = async {
                 node.ready().await?;
                 println!("node {id} serves at {}", node.address());
