@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::disk::{DataFiles, Disk};
 use super::net::{Network, Place};
-use super::shell;
+use super::{shell, verdict};
 
 /// How long one command of the administrator may try.
 const COMMAND_TIMEOUT_MS: u64 = 8_000;
@@ -58,6 +58,8 @@ struct Node {
     joining: bool,
     /// Parts of error messages that its log may contain, because of the faults that it has had.
     expected_words: Vec<&'static str>,
+    /// Errors in its log that were expected at their time. Each line has its time, so none comes again.
+    excused_lines: BTreeSet<String>,
 }
 
 impl Cluster {
@@ -81,6 +83,7 @@ impl Cluster {
             joining: false,
             may_end: false,
             expected_words: Vec::new(),
+            excused_lines: BTreeSet::new(),
         };
         let nodes = (1..).zip(disks).map(node).map(Mutex::new).collect();
         Self {
@@ -297,6 +300,24 @@ impl Cluster {
         }
     }
 
+    /// Moves the data of a stopped node aside. At its next start, it joins.
+    pub(super) fn move_aside(&self, id: u64) -> Result<(), String> {
+        let mut node = self.node(id);
+        (node.joins, node.joining) = (true, true);
+        node.disk.move_aside().map_err(|e| format!("the directory of node {id} cannot be moved: {e}"))
+    }
+
+    /// Deletes the files that were moved aside when the node was replaced, so that its disk does not fill up.
+    pub(super) fn delete_old_files(&self, id: u64) -> Result<(), String> {
+        let deleted = self.node(id).disk.delete_old_files();
+        deleted.map_err(|e| format!("the old files of node {id} cannot be deleted: {e}"))
+    }
+
+    /// The node's present process may end by itself, until it has served.
+    pub(super) fn allow_end(&self, id: u64) {
+        self.node(id).may_end = true;
+    }
+
     /// Whether the node's process runs. One that ended by itself without a reason is a defect.
     pub fn runs(&self, id: u64) -> bool {
         let mut node = self.node(id);
@@ -328,7 +349,7 @@ impl Cluster {
     /// # Errors
     /// If it keeps running.
     pub(crate) fn refused(&self, id: u64, patience: Duration) -> Result<String, String> {
-        self.node(id).may_end = true;
+        self.allow_end(id);
         let ended = poll_within(patience, || (!self.runs(id)).then(|| self.last_log_line(id)));
         ended.ok_or_else(|| format!("node {id} runs, though it must not"))
     }
@@ -346,15 +367,32 @@ impl Cluster {
         }
     }
 
-    /// Parts of error messages that the node's log may contain.
-    pub(super) fn expected_words(&self, id: u64) -> Vec<&'static str> {
-        self.node(id).expected_words.clone()
+    /// The node's log may have errors with one of these `words`, at any time.
+    pub(super) fn expect_errors(&self, id: u64, words: &[&'static str]) {
+        self.node(id).expected_words.extend(words);
     }
 
-    fn last_log_line(&self, id: u64) -> String {
-        let log = std::fs::read(self.log_path(id)).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        log.lines().last().unwrap_or("its log is empty").to_owned()
+    /// Excuses the errors with one of these `words` that the node has logged so far, from the byte `from` on.
+    pub(super) fn excuse_errors(&self, id: u64, from: usize, words: &[&str]) {
+        let lines = verdict::errors_with(self.log(id).get(from..).unwrap_or_default(), words);
+        self.node(id).excused_lines.extend(lines);
+    }
+
+    /// The panics in the node's log, and the errors that none of its faults explains.
+    pub(super) fn unexpected_errors(&self, id: u64) -> Vec<String> {
+        let (log, node) = (self.log(id), self.node(id));
+        let mut lines = verdict::log_defects(&log, &node.expected_words);
+        lines.retain(|line| !node.excused_lines.contains(line));
+        lines
+    }
+
+    /// All that the node has logged.
+    pub(super) fn log(&self, id: u64) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.log_path(id)).unwrap_or_default()).into_owned()
+    }
+
+    pub(super) fn last_log_line(&self, id: u64) -> String {
+        self.log(id).lines().last().unwrap_or("its log is empty").to_owned()
     }
 
     /// Runs `raft-kv` with `arguments`, as the administrator.
@@ -411,6 +449,15 @@ impl Cluster {
             (true, false) => Some(format!("it is no voter, but {}", status["role"])),
             _ => Some(format!("it waits {}", Value::Array(waiting))),
         }
+    }
+
+    /// Checks that node `id` is a voter that serves, and has applied all that is committed. Until then it may
+    /// have damage that it has not found yet.
+    pub(super) fn check_sound(&self, id: u64) -> Result<(), String> {
+        if let Some(reason) = self.why_not_ready(id) {
+            return Err(format!("node {id} is not ready: {reason}"));
+        }
+        self.admin(&["health", "--endpoints", &self.network.address(id)]).map(drop)
     }
 
     /// Waits until node `id` is a voter that serves. Starts it again if it has exited for an expected reason.

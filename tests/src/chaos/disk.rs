@@ -10,9 +10,12 @@ use super::shell;
 /// The device name of these file systems. The id of the process that made them is appended.
 const DEVICE: &str = "raft-chaos-";
 
+/// How the names of directories with the files of a replaced node begin.
+const SET_ASIDE: &str = "set-aside";
+
 /// The size of a disk block, in bytes.
-const BLOCK: usize = 4096;
-/// The bytes at the beginning of each log segment that are never damaged.
+pub(super) const BLOCK: usize = 4096;
+/// The bytes at the beginning of each log segment in which no byte is changed.
 const HEAD: usize = 4 * BLOCK;
 
 /// The disk of a node. Its file system, if it has one, is unmounted when this is dropped.
@@ -123,6 +126,22 @@ impl Disk {
         Ok(format!("byte {at} of {}", path.strip_prefix(self.data()).unwrap_or(path).display()))
     }
 
+    /// Moves all data out of the node's directory. The node must not run.
+    pub(super) fn move_aside(&self) -> io::Result<()> {
+        fs::rename(self.data(), self.root.join(SET_ASIDE))
+    }
+
+    /// Deletes what [`Disk::move_aside`] or the node itself has moved aside.
+    pub(super) fn delete_old_files(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.root)?.chain(fs::read_dir(self.data())?) {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(SET_ASIDE) {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes all data. The node must not run.
     pub(super) fn wipe(&self) -> io::Result<()> {
         match fs::remove_dir_all(self.data()) {
@@ -171,6 +190,18 @@ mod tests {
         disk.wipe().unwrap();
         assert!(!disk.data().exists() && !disk.is_limited());
         disk.free().unwrap();
+    }
+
+    #[test]
+    fn only_what_was_moved_aside_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Disk::plain(dir.path()).unwrap();
+        fs::create_dir_all(disk.data().join("old")).unwrap();
+        disk.move_aside().unwrap();
+        ["log", "set-aside-1"].iter().for_each(|name| fs::create_dir_all(disk.data().join(name)).unwrap());
+        disk.delete_old_files().unwrap();
+        let count = |dir: &Path| fs::read_dir(dir).unwrap().count();
+        assert!(count(dir.path()) == 1 && count(&disk.data()) == 1 && disk.data().join("log").exists());
     }
 
     #[test]

@@ -32,6 +32,11 @@ pub enum Kind {
     /// SIGKILL to all nodes at once, and one byte of the log or of a snapshot of each is changed; started
     /// again.
     DamageAll,
+    /// SIGKILL to one node while all are sound, and a block of its log, of a snapshot or of its database reads
+    /// as zeros. It is started again, and replaced if it needs that.
+    LoseBlock,
+    /// The same, but one of its files is cut, emptied or gone.
+    LoseFile,
     /// A node joins: a new one, or one that was removed and comes back wiped.
     Join,
     /// A member is removed and loses its directory.
@@ -44,7 +49,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, each with how often it is drawn relative to the others.
-    pub const ALL: [(Self, u32); 14] = [
+    pub const ALL: [(Self, u32); 16] = [
         (Self::Kill, 6),
         (Self::KillAll, 1),
         (Self::Pause, 5),
@@ -55,6 +60,8 @@ impl Kind {
         (Self::DiskFull, 4),
         (Self::Damage, 4),
         (Self::DamageAll, 1),
+        (Self::LoseBlock, 4),
+        (Self::LoseFile, 4),
         (Self::Join, 5),
         (Self::Remove, 3),
         (Self::Transfer, 2),
@@ -66,9 +73,14 @@ impl Kind {
         matches!(self, Self::CutNode | Self::CutOneWay | Self::CutLink | Self::Split)
     }
 
-    /// Whether it may affect any number of nodes. Then no other fault runs at the same time.
+    /// Whether a node may lose writes that it has acknowledged.
+    pub fn loses(self) -> bool {
+        matches!(self, Self::LoseBlock | Self::LoseFile)
+    }
+
+    /// Whether no other fault runs at the same time: it may affect any number of nodes, or needs all others.
     pub fn is_alone(self) -> bool {
-        matches!(self, Self::KillAll | Self::DamageAll | Self::Split | Self::RollingRestart)
+        self.loses() || matches!(self, Self::KillAll | Self::DamageAll | Self::Split | Self::RollingRestart)
     }
 
     /// Whether the cluster may refuse it, or not be affected. If any other fault cannot be injected, the run

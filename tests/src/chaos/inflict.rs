@@ -17,11 +17,17 @@ use super::cluster::Cluster;
 use super::disk::DataFiles;
 use super::fault::{Draw, Kind};
 use super::load;
+use super::loss::Loss;
 use super::net::Place;
+use super::operator::Operator;
 
 /// If a node takes longer to serve again after a fault, the report mentions it. It is a defect only if the
 /// node does not serve at the end.
 const RETURN_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a required loss may still begin after the time for faults is over. Nobody can shorten the return
+/// of a node, so on a busy machine the faults before it may use up that time.
+const OVERTIME: Duration = Duration::from_secs(180);
 
 /// How often a change of the members is ordered again while its outcome is not known.
 const CHANGE_ATTEMPTS: u32 = 8;
@@ -86,10 +92,12 @@ impl<'a> Inflictor<'a> {
         let mut first = first.iter();
         std::thread::scope(|scope| {
             loop {
-                let draw = match first.next() {
+                let required = first.next();
+                let draw = match required {
                     Some(kind) => Draw { beside: false, ..Draw::next(&mut rng, &[(*kind, 1)]) },
                     None => Draw::next(&mut rng, kinds),
                 };
+                let until = if required.is_some_and(|kind| kind.loses()) { until + OVERTIME } else { until };
                 self.sleep_until(Instant::now() + Duration::from_millis(draw.pause_ms), until);
                 if !draw.beside || draw.kind.is_alone() {
                     self.wait_for_calm(until);
@@ -226,7 +234,7 @@ impl<'a> Inflictor<'a> {
     }
 
     /// Injects the fault. Returns an addition to its description, or why it failed.
-    fn inflict(&self, draw: &Draw, plan: &Plan, until: Instant) -> Result<&'static str, String> {
+    fn inflict(&self, draw: &Draw, plan: &Plan, until: Instant) -> Result<String, String> {
         let cluster = self.cluster;
         let dwell = || self.sleep_until(Instant::now() + Duration::from_millis(draw.length_ms), until);
         match plan.kind {
@@ -234,16 +242,16 @@ impl<'a> Inflictor<'a> {
                 plan.nodes.iter().for_each(|id| cluster.kill(*id));
                 dwell();
                 plan.nodes.iter().try_for_each(|id| cluster.start(*id))?;
-                Ok("")
+                Ok(String::new())
             }
             Kind::Pause => {
                 plan.nodes.iter().try_for_each(|id| cluster.pause(*id))?;
                 dwell();
                 plan.nodes.iter().try_for_each(|id| cluster.resume(*id))?;
-                Ok("")
+                Ok(String::new())
             }
             Kind::CutNode | Kind::CutOneWay | Kind::CutLink | Kind::Split => {
-                self.cut(draw, plan, &dwell).map(|()| "")
+                self.cut(draw, plan, &dwell).map(|()| String::new())
             }
             Kind::DiskFull => {
                 let id = plan.nodes[0];
@@ -255,7 +263,7 @@ impl<'a> Inflictor<'a> {
                 cluster.free_disk(id);
                 loaded?;
                 // If no write has failed, the node keeps running and the fault had no effect.
-                if ended { Ok("") } else { Err("it ran on".to_owned()) }
+                if ended { Ok(String::new()) } else { Err("it ran on".to_owned()) }
             }
             Kind::Damage | Kind::DamageAll => {
                 plan.nodes.iter().for_each(|id| cluster.kill(*id));
@@ -267,13 +275,25 @@ impl<'a> Inflictor<'a> {
                     cluster.damage_disk(plan.nodes[i % plan.nodes.len()], files, *place)?;
                 }
                 plan.nodes.iter().try_for_each(|id| cluster.start(*id))?;
-                Ok("")
+                Ok(String::new())
+            }
+            Kind::LoseBlock | Kind::LoseFile => {
+                // The first choices have gone into the order of the nodes.
+                let [_, _, _, _, choices @ ..] = draw.choices;
+                let loss = if plan.kind == Kind::LoseBlock {
+                    Loss::of_block(choices)
+                } else {
+                    Loss::of_file(choices)
+                };
+                let given_up = &|| self.stopping.load(Ordering::Relaxed);
+                Operator { cluster, id: plan.nodes[0], given_up }.go_through(loss)
             }
             Kind::Join => {
-                self.join(draw, plan.nodes[0]).map(|()| if draw.variant { ", killed on the way" } else { "" })
+                self.join(draw, plan.nodes[0])?;
+                Ok(if draw.variant { ", killed on the way" } else { "" }.to_owned())
             }
-            Kind::Remove => self.remove(draw, plan.nodes[0]).map(|()| ""),
-            Kind::Transfer => self.transfer(draw, plan).map(|()| ""),
+            Kind::Remove => self.remove(draw, plan.nodes[0]).map(|()| String::new()),
+            Kind::Transfer => self.transfer(draw, plan).map(|()| String::new()),
             Kind::RollingRestart => {
                 for id in &plan.nodes {
                     if cluster.runs(*id) {
@@ -285,7 +305,7 @@ impl<'a> Inflictor<'a> {
                         break;
                     }
                 }
-                Ok("")
+                Ok(String::new())
             }
         }
     }

@@ -3,7 +3,7 @@
 //! clients saw.
 //!
 //! - [`fault`]: the kinds of faults, drawn from a seed; [`inflict`]: carries them out, never more than the
-//!   protocol survives.
+//!   protocol survives. `loss`: the blocks and files that a disk loses; `operator`: brings such a node back.
 //! - [`cluster`]: the processes; [`net`]: where they live and how links are cut; [`disk`]: their disks;
 //!   `shell`: commands of the system.
 //! - [`load`]: `raft-kv bench`, which records histories; [`verdict`]: checks them; [`windows`]: the times
@@ -20,7 +20,9 @@ pub mod disk;
 pub mod fault;
 pub mod inflict;
 pub mod load;
+mod loss;
 pub mod net;
+mod operator;
 pub mod program;
 pub mod run;
 pub(crate) mod shell;

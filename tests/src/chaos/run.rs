@@ -237,8 +237,7 @@ pub(crate) fn judge(
     cluster.check_running();
     let mut defects = cluster.take_defects();
     for id in cluster.ids() {
-        let log = std::fs::read(cluster.log_path(id)).unwrap_or_default();
-        let lines = verdict::log_defects(&String::from_utf8_lossy(&log), &cluster.expected_words(id));
+        let lines = cluster.unexpected_errors(id);
         defects.extend(lines.into_iter().map(|line| format!("the log of node {id}: {line}")));
     }
     defects.extend(verdict::lost_writes(operations, &finals));

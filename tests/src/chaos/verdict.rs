@@ -118,6 +118,12 @@ pub fn log_defects(log: &str, expected: &[&str]) -> Vec<String> {
     log.lines().filter(|line| panicked(line) || error(line)).map(str::to_owned).collect()
 }
 
+/// The errors in a node's log that contain one of `words`. A panic is never among them.
+pub(super) fn errors_with(log: &str, words: &[&str]) -> Vec<String> {
+    let others = log_defects(log, words);
+    log_defects(log, &[]).into_iter().filter(|line| !others.contains(line)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,6 +171,13 @@ mod tests {
                    thread 'x' panicked at src/a.rs:1:1:\n";
         assert_eq!(log_defects(log, &["No space left on device"]).len(), 2);
         assert_eq!(log_defects(log, &[]).len(), 3);
+    }
+
+    #[test]
+    fn only_errors_with_the_words_are_excused_and_never_a_panic() {
+        let log =
+            "t  WARN m: damaged\nt ERROR m: damaged\nt ERROR m: other\nthread 'x' panicked at damaged.rs\n";
+        assert_eq!(errors_with(log, &["damaged"]), ["t ERROR m: damaged"]);
     }
 
     #[test]

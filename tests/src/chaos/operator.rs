@@ -1,0 +1,186 @@
+//! Lets one node lose a block or a file, and then does what `docs/operating.md` tells an operator.
+//!
+//! `doctor` reads the directory, and the node is started. Then one of three things happens:
+//!
+//! | the node | the operator |
+//! |---|---|
+//! | serves again | does nothing |
+//! | says that it must be replaced | runs `member replace`, and starts the node again if it ends |
+//! | does not start | moves the directory aside, runs `member replace`, and lets the node join on a new one |
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use super::loss::Loss;
+
+/// How long each step may take. Much longer than it takes, because the machine may be busy.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The pause before a step is tried again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The advice in the status of a node that takes no part in its cluster or in a group.
+const REPLACE_IT: &str = "raftctl member replace";
+
+/// Parts of the errors about damaged files. A node that keeps its files may log them at any later time: it
+/// finds damage when it reads, and again at every start.
+const ABOUT_FILES: [&str; 3] =
+    ["damaged", "a file of the log has lost its end", "entries of the log are missing"];
+
+/// Parts of the errors about what follows from a loss. They are expected only until the node is back.
+const ABOUT_THE_NODE: [&str; 3] = [
+    "a part of the log is lost",
+    "the store has lost writes that it had acknowledged",
+    "takes no part in its cluster: replace this member",
+];
+
+/// What has brought a node back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Remedy {
+    Restart,
+    Replacement,
+    NewDirectory,
+}
+
+/// Looks after one node.
+pub(super) struct Operator<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) id: u64,
+    /// Whether the run was interrupted.
+    pub(super) given_up: &'a (dyn Fn() -> bool + Sync),
+}
+
+impl Operator<'_> {
+    /// Waits until all members are sound, kills the node, inflicts `loss`, and brings the node back. Returns
+    /// what was lost, and what has helped.
+    ///
+    /// # Errors
+    /// If the loss could not be made. All that goes wrong after it is a defect of the cluster.
+    pub(super) fn go_through(&self, loss: Loss) -> Result<String, String> {
+        let Self { cluster, id, .. } = *self;
+        // Otherwise this node may have the only sound copy of something.
+        self.until(|| cluster.members().into_iter().try_for_each(|member| cluster.check_sound(member)))?;
+        cluster.kill(id);
+        let lost =
+            loss.inflict(&cluster.data(id)).map_err(|e| format!("its files cannot be changed: {e}"))?;
+        eprintln!("chaos: on node {id}, {}", lost.what);
+        let (logged_before, is_noticed) = (cluster.log(id).len(), self.doctor_finds_damage());
+        let remedy = self.bring_back();
+        cluster.excuse_errors(id, logged_before, &[&ABOUT_FILES[..], &ABOUT_THE_NODE].concat());
+        if remedy == Ok(Remedy::Restart) {
+            cluster.expect_errors(id, &ABOUT_FILES);
+        }
+        if let Some(wrong) = objection(&remedy, is_noticed, lost.is_repairable) {
+            cluster.defect(format!("on node {id}, {}: {wrong}", lost.what));
+        }
+        let helped = match remedy {
+            Ok(Remedy::Restart) if is_noticed => "it went on",
+            Ok(Remedy::Restart) => "no damage for doctor, it went on",
+            Ok(Remedy::Replacement) => "it was replaced",
+            Ok(Remedy::NewDirectory) => "it did not start, and was replaced",
+            Err(_) => "it did not come back",
+        };
+        Ok(format!(": {}; {helped}", lost.what))
+    }
+
+    /// Runs `doctor`, which has the exit code 1 if it finds damage or cannot open the directory.
+    fn doctor_finds_damage(&self) -> bool {
+        let Self { cluster, id, .. } = *self;
+        match cluster.client_command().arg("doctor").arg(cluster.data(id)).output() {
+            Ok(ended) if matches!(ended.status.code(), Some(0 | 1)) => !ended.status.success(),
+            other => {
+                cluster.defect(format!("doctor has failed on the directory of node {id}: {other:?}"));
+                true
+            }
+        }
+    }
+
+    fn bring_back(&self) -> Result<Remedy, String> {
+        let Self { cluster, id, .. } = *self;
+        cluster.start(id)?;
+        cluster.allow_end(id);
+        let remedy = self.until(|| match cluster.check_sound(id) {
+            Ok(()) => Ok(Remedy::Restart),
+            Err(reason) if reason.contains(REPLACE_IT) => Ok(Remedy::Replacement),
+            Err(_) if !cluster.runs(id) => Ok(Remedy::NewDirectory),
+            Err(reason) => Err(reason),
+        })?;
+        match remedy {
+            Remedy::Restart => {}
+            // The command waits until the node is back, and a program may need a new start for that.
+            Remedy::Replacement => std::thread::scope(|scope| {
+                let replaced = scope.spawn(|| self.until(|| self.replace(remedy)));
+                while !replaced.is_finished() {
+                    self.start_if_ended()?;
+                    std::thread::sleep(PAUSE);
+                }
+                replaced.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })?,
+            Remedy::NewDirectory => {
+                eprintln!("chaos: node {id} does not start: {}", cluster.last_log_line(id));
+                cluster.move_aside(id)?;
+                self.until(|| self.replace(remedy))?;
+            }
+        }
+        cluster.wait_ready(id, PATIENCE, self.given_up)?;
+        self.until(|| cluster.check_sound(id))?;
+        cluster.delete_old_files(id)?;
+        Ok(remedy)
+    }
+
+    /// Starts the node if it has stopped to move its files aside.
+    fn start_if_ended(&self) -> Result<(), String> {
+        if self.cluster.runs(self.id) { Ok(()) } else { self.cluster.start(self.id) }
+    }
+
+    /// Runs `member replace`. After an error, it must be repeated.
+    fn replace(&self, remedy: Remedy) -> Result<(), String> {
+        let said = self.cluster.order(&["member", "replace", "--json"], &[&self.id.to_string()])?;
+        let answer: Value = serde_json::from_str(&said).map_err(|e| format!("{said:?} is no JSON: {e}"))?;
+        match answer["node"].as_str() {
+            // It runs, but has not answered in time.
+            Some("removed") if remedy == Remedy::Replacement => Err("it was not told to join".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Repeats `step` until it succeeds. Returns its last error after [`PATIENCE`].
+    fn until<T>(&self, step: impl Fn() -> Result<T, String>) -> Result<T, String> {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            match step() {
+                Err(_) if Instant::now() < end && !(self.given_up)() => std::thread::sleep(PAUSE),
+                result => return result,
+            }
+        }
+    }
+}
+
+/// What is against the manual in the way that a node came back.
+fn objection(remedy: &Result<Remedy, String>, is_noticed: bool, is_repairable: bool) -> Option<String> {
+    match remedy {
+        Err(reason) => Some(format!("it did not come back within {PATIENCE:?}: {reason}")),
+        Ok(Remedy::Restart) => None,
+        Ok(_) if !is_noticed => Some("it had to be replaced, but doctor had found no damage".to_owned()),
+        Ok(_) if is_repairable => Some("it had to be replaced, but the others could repair this".to_owned()),
+        Ok(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_may_need_a_replacement_only_for_damage_that_doctor_finds_and_nobody_can_repair() {
+        for (is_noticed, is_repairable) in [(false, false), (false, true), (true, false), (true, true)] {
+            let objects = |remedy| objection(&remedy, is_noticed, is_repairable).is_some();
+            assert!(!objects(Ok(Remedy::Restart)) && objects(Err("it waits".to_owned())));
+            for remedy in [Remedy::Replacement, Remedy::NewDirectory] {
+                assert_eq!(objects(Ok(remedy)), !is_noticed || is_repairable);
+            }
+        }
+    }
+}
