@@ -1,4 +1,4 @@
-//! Faults on real processes of `raft-kv` under load, and a verdict on what its clients saw.
+//! Faults on real processes of `raft-kv` or `graph` under load, and a verdict on what its clients saw.
 //! `docs/internals/chaos.md` says more.
 
 // Real processes need the real clock.
@@ -12,16 +12,21 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use openraft_tests::chaos::fault::Kind;
+use openraft_tests::chaos::groups::{Groups, Keys, Task};
 use openraft_tests::chaos::load::Amount;
 use openraft_tests::chaos::program;
 use openraft_tests::chaos::run::{Report, Settings, run};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs nodes of `raft-kv` in network namespaces, puts load on them, kills, pauses, cuts, fills, restarts,
-/// adds and removes them, and judges the histories of all operations. Needs root for namespaces and disks of
-/// limited size; without, it runs on loopback and says what it leaves out. With CI=true, it fails then.
+/// Runs nodes of `raft-kv` or `graph` in network namespaces, puts load on them, kills, pauses, cuts, fills,
+/// damages, restarts, adds and removes them, and judges the histories of all operations. Needs root for
+/// namespaces and disks of limited size; without, it runs on loopback and says what it leaves out. With
+/// CI=true, it fails then.
 #[derive(Parser)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 struct Arguments {
+    #[command(subcommand)]
+    task: Option<Task>,
     /// How long there is load, in seconds.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(10..=1_000_000))]
     seconds: u64,
@@ -31,12 +36,21 @@ struct Arguments {
     /// How many nodes form the cluster.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(3..=5))]
     nodes: u64,
+    /// Run nodes of `graph` with so many groups, each on three of the nodes.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=256))]
+    groups: Option<u64>,
     /// Write the report to this file too.
     #[arg(long)]
     report: Option<PathBuf>,
     /// The path of `raft-kv`. By default, it is built with the profile of this program.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "groups")]
     raft_kv: Option<PathBuf>,
+    /// The path of `graph`. By default, it is built too.
+    #[arg(long, requires = "groups")]
+    graph: Option<PathBuf>,
+    /// The path of `raftctl`. By default, it is built too.
+    #[arg(long, requires = "groups")]
+    raftctl: Option<PathBuf>,
     /// Where data, logs and histories go: a new directory. Kept if something is wrong.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -50,10 +64,11 @@ struct Arguments {
     /// Run on loopback even where namespaces can be made.
     #[arg(long)]
     loopback: bool,
-    /// How many clients each of the three processes has that put load on the cluster.
+    /// How many clients each of the three processes has that put load on the cluster. With groups, one process
+    /// has them all.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     clients: u64,
-    /// How many keys the clients of a process share.
+    /// How many keys the clients of a process share. Each group gets at least one.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     keys: u64,
     /// The pause of each client between two operations, in milliseconds. It keeps the history small enough to
@@ -64,6 +79,10 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(task) = &arguments.task {
+        let done = task.run().inspect_err(|reason| eprintln!("{reason}"));
+        return if done.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let interrupted = Arc::new(AtomicBool::new(false));
     if let Err(error) = listen(interrupted.clone()) {
         eprintln!("chaos: signals cannot be received: {error}");
@@ -98,14 +117,33 @@ fn listen(interrupted: Arc<AtomicBool>) -> std::io::Result<()> {
     Ok(())
 }
 
-fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, String> {
-    let program = match &arguments.raft_kv {
+/// The program `name`: the one that was `given`, or else that of `package`, which is built.
+fn find(given: Option<&PathBuf>, package: &str, name: &str) -> Result<PathBuf, String> {
+    let program = match given {
         Some(program) => std::path::absolute(program).map_err(|e| e.to_string())?,
-        None => program::build()?,
+        None => program::build_program(package, name)?,
     };
     if !program.is_file() {
-        return Err(format!("{} is not there; give --raft-kv the path of the program", program.display()));
+        return Err(format!("{} is not there; give --{name} the path of the program", program.display()));
     }
+    Ok(program)
+}
+
+/// The program of the nodes, and their groups.
+fn nodes(arguments: &Arguments) -> Result<(PathBuf, Option<Groups>), String> {
+    let Some(groups) = arguments.groups else {
+        return Ok((find(arguments.raft_kv.as_ref(), "raft-kv", "raft-kv")?, None));
+    };
+    let groups = Groups {
+        keys: Keys { groups, count: arguments.keys.max(groups) },
+        raftctl: find(arguments.raftctl.as_ref(), "openraft-ctl", "raftctl")?,
+        chaos: std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?,
+    };
+    Ok((find(arguments.graph.as_ref(), "graph-partitions", "graph")?, Some(groups)))
+}
+
+fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, String> {
+    let (program, groups) = nodes(arguments)?;
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = arguments.seed.unwrap_or(since_1970.as_secs());
     let dir = arguments
@@ -119,6 +157,7 @@ fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, Stri
     std::fs::create_dir_all(&dir).map_err(|e| format!("{} cannot be made: {e}", dir.display()))?;
     let settings = Settings {
         program,
+        groups,
         dir: dir.clone(),
         seconds: arguments.seconds,
         seed,

@@ -1,4 +1,4 @@
-//! The nodes: processes of `raft-kv serve`, and the administrator's commands to them.
+//! The nodes: processes of `raft-kv serve` or `graph serve`, and the administrator's commands to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::disk::{DataFiles, Disk};
+use super::groups::Groups;
 use super::net::{Network, Place};
 use super::{shell, verdict};
 
@@ -27,7 +28,9 @@ const EXPORT_ATTEMPTS: u32 = 5;
 
 /// A cluster of processes. All of them end when it is dropped.
 pub struct Cluster {
+    /// The program of clients and administrator.
     program: PathBuf,
+    groups: Option<Groups>,
     network: Network,
     dir: PathBuf,
     founders: u64,
@@ -88,6 +91,7 @@ impl Cluster {
         let nodes = (1..).zip(disks).map(node).map(Mutex::new).collect();
         Self {
             program,
+            groups: None,
             network,
             dir,
             founders,
@@ -98,6 +102,17 @@ impl Cluster {
             defects: Mutex::default(),
             remarks: Mutex::default(),
         }
+    }
+
+    /// Says that the nodes are those of `graph`, with these groups.
+    pub(super) fn set_groups(&mut self, groups: Groups) {
+        self.program = groups.raftctl.clone();
+        self.groups = Some(groups);
+    }
+
+    /// The groups besides the group 0, if there are any.
+    pub(super) fn groups(&self) -> Option<&Groups> {
+        self.groups.as_ref()
     }
 
     /// The links between nodes and clients.
@@ -395,19 +410,19 @@ impl Cluster {
         self.log(id).lines().last().unwrap_or("its log is empty").to_owned()
     }
 
-    /// Runs `raft-kv` with `arguments`, as the administrator.
+    /// Runs `raft-kv` or `raftctl` with `arguments`, as the administrator.
     pub(super) fn admin(&self, arguments: &[&str]) -> Result<String, String> {
         shell::output(self.client_command().args(arguments))
     }
 
-    /// A command that runs `raft-kv` in the clients' network.
+    /// A command that runs that program in the clients' network.
     pub(super) fn client_command(&self) -> Command {
         let mut command = self.network.command(Place::Clients, &self.program.to_string_lossy());
         command.envs(&self.client_env);
         command
     }
 
-    /// `raft-kv` with `command`, the endpoints and `arguments`.
+    /// That program with `command`, the endpoints and `arguments`.
     pub(super) fn order(&self, command: &[&str], arguments: &[&str]) -> Result<String, String> {
         let (endpoints, timeout) = (self.endpoints(), COMMAND_TIMEOUT_MS.to_string());
         let common = ["--endpoints", &endpoints, "--timeout-ms", &timeout];
@@ -437,7 +452,7 @@ impl Cluster {
         leaders.max_by_key(|status| status["term"].as_u64())?["id"].as_u64()
     }
 
-    /// Why node `id` is not a voter that serves, if it is not.
+    /// Why node `id` is not a voter that serves, with all its groups, if it is not.
     pub(super) fn why_not_ready(&self, id: u64) -> Option<String> {
         let Some(status) = self.status(id) else { return Some("it does not answer".to_owned()) };
         let waiting = status["waiting_for"].as_array().cloned().unwrap_or_default();
@@ -445,7 +460,7 @@ impl Cluster {
             members.iter().any(|member| member["id"] == id && member["voter"] == true)
         });
         match (waiting.is_empty(), votes) {
-            (true, true) => None,
+            (true, true) => self.groups()?.check_node(self, id).err(),
             (true, false) => Some(format!("it is no voter, but {}", status["role"])),
             _ => Some(format!("it waits {}", Value::Array(waiting))),
         }
@@ -458,6 +473,11 @@ impl Cluster {
             return Err(format!("node {id} is not ready: {reason}"));
         }
         self.admin(&["health", "--endpoints", &self.network.address(id)]).map(drop)
+    }
+
+    /// The same for all members.
+    pub(super) fn check_all_sound(&self) -> Result<(), String> {
+        self.members().into_iter().try_for_each(|id| self.check_sound(id))
     }
 
     /// Waits until node `id` is a voter that serves. Starts it again if it has exited for an expected reason.
@@ -493,17 +513,22 @@ impl Cluster {
     }
 
     /// Everything that node `id` holds once it has caught up with what was acknowledged, as lines of key and
-    /// value.
+    /// value. With groups, a key of its groups that has no value is a line too.
     pub(super) fn export(&self, id: u64, to: &Path) -> Result<String, String> {
         let (address, to) = (self.network.address(id), to.to_string_lossy());
         let arguments = ["export", "--endpoints", &address, "--timeout-ms", "60000", "-o", &to];
+        let export = || match self.groups() {
+            Some(groups) => std::fs::write(to.as_ref(), groups.export(self, id)?)
+                .map_err(|e| format!("{to} cannot be written: {e}")),
+            None => self.admin(&arguments).map(drop),
+        };
         // Try again, because a timeout on a busy machine must not prevent the verdict.
-        let mut result = self.admin(&arguments);
+        let mut result = export();
         for _ in 1..EXPORT_ATTEMPTS {
             if result.is_ok() {
                 break;
             }
-            result = self.admin(&arguments);
+            result = export();
         }
         result?;
         std::fs::read_to_string(to.as_ref()).map_err(|e| format!("{to} cannot be read: {e}"))

@@ -2,7 +2,8 @@
 //! protocol tolerates.
 //!
 //! A fault *claims* the nodes that it affects until they serve as voters again. A majority of the members is
-//! never claimed, except by faults that run alone. Those leave a copy of all data on some node.
+//! never claimed, except by faults that run alone. Those leave a copy of all data on some node. A group has
+//! fewer members, so it may be without a majority while two nodes are claimed.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,6 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::clock_ns;
 use super::cluster::Cluster;
 use super::disk::DataFiles;
 use super::fault::{Draw, Kind};
@@ -20,6 +20,7 @@ use super::load;
 use super::loss::Loss;
 use super::net::Place;
 use super::operator::Operator;
+use super::{clock_ns, repeat};
 
 /// If a node takes longer to serve again after a fault, the report mentions it. It is a defect only if the
 /// node does not serve at the end.
@@ -203,7 +204,10 @@ impl<'a> Inflictor<'a> {
         let begin_ns = clock_ns();
         let made = self.inflict(draw, plan, until);
         let healed_ns = clock_ns();
-        let returned = self.await_return(&plan.nodes);
+        let mut returned = self.await_return(&plan.nodes);
+        if plan.kind.changes_members() {
+            returned = returned.and(self.move_groups());
+        }
         let end_ns = clock_ns();
         let mut state = self.state.lock();
         state.claimed.retain(|id| !plan.nodes.contains(id));
@@ -231,6 +235,15 @@ impl<'a> Inflictor<'a> {
             self.cluster.wait_ready(*id, RETURN_PATIENCE, &given_up)?;
         }
         Ok(())
+    }
+
+    /// Distributes the groups over the present members, if there are groups, and waits until all have theirs.
+    fn move_groups(&self) -> Result<(), String> {
+        let Some(groups) = self.cluster.groups() else { return Ok(()) };
+        let given_up = || self.stopping.load(Ordering::Relaxed);
+        repeat(RETURN_PATIENCE, &given_up, || groups.rebalance(self.cluster))?;
+        // This starts no node, because another fault may have stopped one.
+        repeat(RETURN_PATIENCE, &given_up, || self.cluster.check_all_sound())
     }
 
     /// Injects the fault. Returns an addition to its description, or why it failed.

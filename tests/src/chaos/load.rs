@@ -1,9 +1,9 @@
-//! The load: processes of `raft-kv bench` that record what they see.
+//! The load: processes of `raft-kv bench` that record what they see. With groups, `chaos bench` takes its place.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use openraft_test_support::process::Process;
@@ -32,9 +32,14 @@ pub const KINDS: [Kind; 3] = [
     Kind { name: "reads on any node", mix: "put=30,get=60,cas=10", consistency: "follower" },
 ];
 
+/// How many load processes a run has. One is enough for groups, because `graph` has one kind of reads.
+pub(super) fn processes(cluster: &Cluster) -> usize {
+    if cluster.groups().is_some() { 1 } else { KINDS.len() }
+}
+
 /// A process that puts load on the cluster. It ends when this is dropped, if not before.
 pub struct Load {
-    kind: Kind,
+    name: &'static str,
     child: Process,
     history: PathBuf,
     result: PathBuf,
@@ -71,14 +76,15 @@ impl Load {
         let history = dir.join(format!("history-{index}.jsonl"));
         let (result, log) = (dir.join(format!("bench-{index}.json")), dir.join(format!("bench-{index}.log")));
         let failed = |e: std::io::Error| format!("the load cannot be started: {e}");
-        let mut command = cluster.client_command();
+        let mut command =
+            bench(cluster, amount.keys, &["--json", "--mix", kind.mix, "--consistency", kind.consistency]);
+        // Fewer processes have as many clients in all.
+        let clients = amount.clients * (KINDS.len() / processes(cluster)) as u64;
         command
-            .args(["bench", "--endpoints", &cluster.endpoints(), "--json"])
-            .args(["--clients", &amount.clients.to_string(), "--keys", &amount.keys.to_string()])
+            .args(["--clients", &clients.to_string()])
             .args(["--rest-ms", &amount.rest_ms.to_string(), "--timeout-ms", &amount.timeout_ms.to_string()])
             .args(["--seconds", &seconds.to_string(), "--seed", &seed.to_string()])
             .args(["--value-size", &VALUE_BYTES.to_string()])
-            .args(["--mix", kind.mix, "--consistency", kind.consistency])
             .arg("--history")
             .arg(&history)
             .stdin(Stdio::null())
@@ -86,7 +92,8 @@ impl Load {
             .stderr(File::create(&log).map_err(failed)?)
             .process_group(0);
         let child = Process::spawn(&mut command).map_err(failed)?;
-        Ok(Self { kind, child, history, result, log })
+        let name = if cluster.groups().is_some() { "on all groups" } else { kind.name };
+        Ok(Self { name, child, history, result, log })
     }
 
     /// Waits for the process to end, and returns the path of its history. If no operation was answered,
@@ -95,7 +102,7 @@ impl Load {
     /// # Errors
     /// If there is no whole history, or it does not end before `end`.
     pub fn finish(mut self, cluster: &Cluster, end: Instant) -> Result<PathBuf, String> {
-        let name = self.kind.name;
+        let name = self.name;
         let ended = self.child.wait_within(end.saturating_duration_since(Instant::now()));
         let status = ended.map_err(|error| format!("the load ({name}) is lost: {error}"))?;
         let status = status.ok_or_else(|| format!("the load ({name}) does not end"))?;
@@ -113,17 +120,29 @@ impl Load {
     }
 }
 
+/// The command of a load process on `keys` keys, or on those of the groups. Only `raft-kv` takes `options`.
+fn bench(cluster: &Cluster, keys: u64, options: &[&str]) -> Command {
+    let mut command;
+    if let Some(groups) = cluster.groups() {
+        command = groups.task(cluster, "bench");
+        command.args(groups.keys.arguments());
+    } else {
+        command = cluster.client_command();
+        command.args(["bench", "--keys", &keys.to_string()]).args(options);
+    }
+    command.args(["--endpoints", &cluster.endpoints()]);
+    command
+}
+
 /// Writes large values for some seconds, without recording a history. This adds about 20 MB to every log, so
 /// that every store needs more space than it had.
 ///
 /// # Errors
 /// If the process could not be run. Unanswered writes are no error.
 pub(super) fn burst(cluster: &Cluster) -> Result<(), String> {
-    let status = cluster
-        .client_command()
-        .args(["bench", "--endpoints", &cluster.endpoints(), "--timeout-ms", "2000"])
+    let status = bench(cluster, 20, &["--mix", "put=100"])
         .args(["--clients", "4", "--rest-ms", "20", "--seconds", "3"])
-        .args(["--value-size", "32768", "--keys", "20", "--mix", "put=100"])
+        .args(["--value-size", "32768", "--timeout-ms", "2000"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

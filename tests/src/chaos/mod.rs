@@ -8,7 +8,8 @@
 //!   `shell`: commands of the system.
 //! - [`load`]: `raft-kv bench`, which records histories; [`verdict`]: checks them; [`windows`]: the times
 //!   without an acknowledged write, and their causes.
-//! - [`program`]: where `raft-kv` comes from. [`run`]: a whole run, and its report.
+//! - [`groups`]: what differs if the nodes are those of `graph`, with many groups.
+//! - [`program`]: where the programs come from. [`run`]: a whole run, and its report.
 //!
 //! `bin/chaos` runs it; `docs/internals/chaos.md` says how to read what it prints.
 
@@ -18,6 +19,7 @@
 pub mod cluster;
 pub mod disk;
 pub mod fault;
+pub mod groups;
 pub mod inflict;
 pub mod load;
 mod loss;
@@ -31,6 +33,24 @@ pub mod windows;
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The pause before a step is tried again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Repeats `step` until it succeeds. Returns its last error once `within` has passed or `given_up` holds.
+fn repeat<T>(
+    within: Duration,
+    given_up: &dyn Fn() -> bool,
+    step: impl Fn() -> Result<T, String>,
+) -> Result<T, String> {
+    let end = Instant::now() + within;
+    loop {
+        match step() {
+            Err(_) if Instant::now() < end && !given_up() => std::thread::sleep(PAUSE),
+            result => return result,
+        }
+    }
+}
 
 /// The clock of the histories: monotonic nanoseconds since 1970. It reads the system time once, as
 /// `raft-kv bench` does.

@@ -8,18 +8,16 @@
 //! | says that it must be replaced | runs `member replace`, and starts the node again if it ends |
 //! | does not start | moves the directory aside, runs `member replace`, and lets the node join on a new one |
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::cluster::Cluster;
 use super::loss::Loss;
+use super::{PAUSE, repeat};
 
 /// How long each step may take. Much longer than it takes, because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(180);
-
-/// The pause before a step is tried again.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// The advice in the status of a node that takes no part in its cluster or in a group.
 const REPLACE_IT: &str = "raftctl member replace";
@@ -61,7 +59,7 @@ impl Operator<'_> {
     pub(super) fn go_through(&self, loss: Loss) -> Result<String, String> {
         let Self { cluster, id, .. } = *self;
         // Otherwise this node may have the only sound copy of something.
-        self.until(|| cluster.members().into_iter().try_for_each(|member| cluster.check_sound(member)))?;
+        self.until(|| cluster.check_all_sound())?;
         cluster.kill(id);
         let lost =
             loss.inflict(&cluster.data(id)).map_err(|e| format!("its files cannot be changed: {e}"))?;
@@ -146,15 +144,8 @@ impl Operator<'_> {
         }
     }
 
-    /// Repeats `step` until it succeeds. Returns its last error after [`PATIENCE`].
     fn until<T>(&self, step: impl Fn() -> Result<T, String>) -> Result<T, String> {
-        let end = Instant::now() + PATIENCE;
-        loop {
-            match step() {
-                Err(_) if Instant::now() < end && !(self.given_up)() => std::thread::sleep(PAUSE),
-                result => return result,
-            }
-        }
+        repeat(PATIENCE, self.given_up, step)
     }
 }
 

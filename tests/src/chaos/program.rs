@@ -1,4 +1,4 @@
-//! Where the program `raft-kv` comes from: this workspace, or a revision of its history.
+//! Where the programs come from: this workspace, or for `raft-kv` also a revision of its history.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,23 +10,31 @@ use super::shell;
 /// # Errors
 /// If cargo cannot be run, or the build fails.
 pub fn build() -> Result<PathBuf, String> {
+    build_program("raft-kv", "raft-kv")
+}
+
+/// Like [`build`], for the program `name` of `package`.
+///
+/// # Errors
+/// If cargo cannot be run, or the build fails.
+pub fn build_program(package: &str, name: &str) -> Result<PathBuf, String> {
     let me = std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?;
     let profile = me.parent().ok_or("this program is in no directory")?;
     let target = profile.parent().ok_or("this program is in no target directory")?;
     let release: &[&str] = if profile.ends_with("release") { &["--release"] } else { &[] };
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
     let status = Command::new("cargo")
-        .args(["build", "--quiet", "--locked", "--package", "raft-kv", "--manifest-path"])
+        .args(["build", "--quiet", "--locked", "--package", package, "--manifest-path"])
         .arg(workspace)
         .arg("--target-dir")
         .arg(target)
         .args(release)
         .status()
-        .map_err(|e| format!("cargo cannot be run: {e}; give --raft-kv the path of the program"))?;
+        .map_err(|e| format!("cargo cannot be run: {e}; give --{name} the path of the program"))?;
     if !status.success() {
-        return Err("raft-kv cannot be built".to_owned());
+        return Err(format!("{name} cannot be built"));
     }
-    Ok(profile.join("raft-kv"))
+    Ok(profile.join(name))
 }
 
 /// The name of the made-up next release, for [`find`].

@@ -10,6 +10,7 @@ use super::clock_ns;
 use super::cluster::Cluster;
 use super::disk::Disk;
 use super::fault::Kind;
+use super::groups::{self, Groups};
 use super::inflict::{Inflicted, Inflictor};
 use super::load::{self, Amount, Load};
 use super::net::Network;
@@ -34,8 +35,10 @@ const DISK_MB: u64 = 256;
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The program `raft-kv`.
+    /// The program of the nodes: `raft-kv`, or with groups `graph`.
     pub program: PathBuf,
+    /// The groups besides the group 0, if there are to be any.
+    pub groups: Option<Groups>,
     /// Where histories, logs and data go.
     pub dir: PathBuf,
     /// How long there is load, in seconds.
@@ -69,6 +72,8 @@ struct Observations {
     begin_ns: u64,
     operations: Vec<Operation>,
     windows: Vec<Window>,
+    /// The windows of each group, if there are groups.
+    group_windows: BTreeMap<u64, Vec<Window>>,
     faults: Vec<Inflicted>,
     notes: Vec<String>,
 }
@@ -80,6 +85,9 @@ struct Observations {
 pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, String> {
     let mut text = String::new();
     let begun = Instant::now();
+    if settings.groups.is_some() {
+        describe_groups(settings, &mut text)?;
+    }
     let cluster = prepare(settings, &mut text)?;
     let kinds = kinds_here(&cluster);
     let can_be_made = |kind: &Kind| kinds.iter().any(|(here, _)| here == kind);
@@ -97,7 +105,7 @@ pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, Stri
 
     let begin_ns = clock_ns();
     let end = Instant::now() + Duration::from_secs(settings.seconds);
-    let loads: Result<Vec<Load>, String> = (0..load::KINDS.len())
+    let loads: Result<Vec<Load>, String> = (0..load::processes(&cluster))
         .map(|index| {
             let seed = settings.seed.wrapping_add(1 << 32).wrapping_mul(index as u64 + 1);
             Load::start(&cluster, &settings.dir, index, settings.amount, settings.seconds, seed)
@@ -123,7 +131,13 @@ pub fn run(settings: &Settings, interrupted: &AtomicBool) -> Result<Report, Stri
     let operations = verdict::read_histories(&histories?)?;
     let until_ns = begin_ns + settings.seconds * 1_000_000_000;
     let windows = windows::windows(windows::written(&operations), begin_ns, until_ns);
-    let mut seen = Observations { begin_ns, operations, windows, faults, notes };
+    let of_group = |group| {
+        let operations =
+            operations.iter().filter(|operation| groups::group_of(&operation.key) == Some(group));
+        (group, windows::windows(windows::written(operations), begin_ns, until_ns))
+    };
+    let group_windows = (1..=cluster.groups().map_or(0, |groups| groups.keys.groups)).map(of_group).collect();
+    let mut seen = Observations { begin_ns, operations, windows, group_windows, faults, notes };
     seen.missing(&required).into_iter().for_each(|what| cluster.defect(what));
     let judged = judge(&cluster, &serving, &mut seen.operations, &settings.dir);
     seen.notes.extend(cluster.take_remarks());
@@ -147,12 +161,45 @@ impl Observations {
         let is_made = |kind: &Kind| self.faults.iter().any(|fault| fault.kind == *kind);
         let not_made = required.iter().filter(|kind| !is_made(kind));
         let not_made = not_made.map(|kind| format!("{kind} was required, and none was made"));
-        self.windows.iter().filter_map(outage).chain(not_made).collect()
+        let mut missing: Vec<String> = self.windows.iter().filter_map(outage).chain(not_made).collect();
+        for (group, windows) in &self.group_windows {
+            // Each acknowledged write begins another window.
+            let unwritten = (windows.len() <= 1).then(|| "no write was acknowledged at all".to_owned());
+            let found = windows.iter().filter_map(outage).chain(unwritten);
+            missing.extend(found.map(|what| format!("in group {group}, {what}")));
+        }
+        missing
     }
 
     fn seconds_at(&self, ns: u64) -> f64 {
         ns.saturating_sub(self.begin_ns) as f64 / 1e9
     }
+}
+
+/// Adds to `text` what is different with groups.
+///
+/// # Errors
+/// If the settings make no sense with groups.
+fn describe_groups(settings: &Settings, text: &mut String) -> Result<(), String> {
+    if settings.nodes <= groups::REPLICAS {
+        return Err(format!(
+            "groups need more than {} nodes, so that their members differ",
+            groups::REPLICAS
+        ));
+    }
+    for (kind, reason) in Kind::ALL.iter().filter_map(|(kind, _)| Some((kind, groups::why_left_out(*kind)?)))
+    {
+        if settings.required.contains(kind) {
+            return Err(format!("{kind} cannot be required with groups: {reason}"));
+        }
+        let _ = writeln!(text, "chaos: left out with groups: {kind}, because {reason}");
+    }
+    let _ = writeln!(
+        text,
+        "chaos: left out with groups: compare-and-set and lease reads, which graph does not have\n\
+         chaos: \"the leader\" and transfer mean the group 0; graph moves the leaders of the other groups itself"
+    );
+    Ok(())
 }
 
 /// Creates network, disks and nodes, but starts none. Adds to `text` which faults this machine does not
@@ -191,7 +238,10 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
     // campaigns much earlier. In between, a wrong lease would cause stale reads.
     let elections = ["--lease-reads", "--election-max-ms", "3000"];
     let storage = ["--snapshot-every", "3000", "--snapshot-keep", "300", "--cache-mb", "16"];
-    let options = elections.into_iter().chain(storage).map(str::to_owned).collect();
+    let options = match &settings.groups {
+        Some(groups) => groups.node_options(),
+        None => elections.into_iter().chain(storage).map(str::to_owned).collect(),
+    };
     let _ = writeln!(
         text,
         "chaos: seed {}, {} s, {} nodes and {JOINERS} that may join, {} clients, data in {}",
@@ -201,15 +251,21 @@ fn prepare(settings: &Settings, text: &mut String) -> Result<Cluster, String> {
         settings.amount.clients * load::KINDS.len() as u64,
         settings.dir.display()
     );
-    Ok(Cluster::new(settings.program.clone(), network, settings.dir.clone(), disks, settings.nodes, options))
+    let (program, dir) = (settings.program.clone(), settings.dir.clone());
+    let mut cluster = Cluster::new(program, network, dir, disks, settings.nodes, options);
+    if let Some(groups) = &settings.groups {
+        cluster.set_groups(groups.clone());
+    }
+    Ok(cluster)
 }
 
-/// The faults that this machine supports.
+/// The faults that this machine and this cluster support.
 fn kinds_here(cluster: &Cluster) -> Vec<(Kind, u32)> {
     let can_fill = cluster.ids().into_iter().any(|id| cluster.can_fill(id));
     let here =
         |kind: Kind| (cluster.network().can_cut() || !kind.cuts()) && (can_fill || kind != Kind::DiskFull);
-    Kind::ALL.into_iter().filter(|(kind, _)| here(*kind)).collect()
+    let fits = |kind: Kind| cluster.groups().is_none() || groups::why_left_out(kind).is_none();
+    Kind::ALL.into_iter().filter(|(kind, _)| here(*kind) && fits(*kind)).collect()
 }
 
 /// The defects that were found, and the verdict on the history.
@@ -241,6 +297,7 @@ pub(crate) fn judge(
         defects.extend(lines.into_iter().map(|line| format!("the log of node {id}: {line}")));
     }
     defects.extend(verdict::lost_writes(operations, &finals));
+    defects.extend(cluster.groups().into_iter().flat_map(|groups| groups.missing_replicas(&finals)));
     let recorded = operations.len();
     operations.extend(finals);
     let checked = history::check(operations);
@@ -275,6 +332,14 @@ fn report(
     let _ = writeln!(text, "faults: {} ({})", faults.len(), by_kind.join(", "));
     let members: Vec<String> = cluster.members().into_iter().map(|id| id.to_string()).collect();
     let _ = writeln!(text, "members in the end: {}", members.join(", "));
+    if let Some(fewest) = seen.group_windows.values().map(|windows| windows.len() - 1).min() {
+        let longest = seen.group_windows.values().flatten().map(Window::ms).max().unwrap_or_default();
+        let _ = writeln!(
+            text,
+            "groups: {}, each with at least {fewest} acknowledged writes, and at most {longest} ms without one",
+            seen.group_windows.len()
+        );
+    }
     let long: Vec<&Window> =
         windows.iter().filter(|window| window.end_ns - window.begin_ns > windows::LISTED_NS).collect();
     let _ = writeln!(text, "windows of more than a second without an acknowledged write: {}", long.len());
@@ -328,6 +393,7 @@ mod tests {
             begin_ns: 0,
             operations: Vec::new(),
             windows: windows::windows(vec![9 * second, 40 * second], 0, 60 * second),
+            group_windows: BTreeMap::new(),
             faults: vec![kill],
             notes: Vec::new(),
         };
@@ -336,5 +402,23 @@ mod tests {
         seen.windows = windows::windows(vec![9 * second, 42 * second], 0, 60 * second);
         let missing = seen.missing(&[]);
         assert!(missing.len() == 1 && missing[0].contains("33000 ms from 9.0 s on, 31000 ms"), "{missing:?}");
+    }
+
+    #[test]
+    fn a_group_without_writes_is_told_although_the_others_have_some() {
+        let windows = |seconds: &[u64], until: u64| {
+            windows::windows(seconds.iter().map(|s| s * 1_000_000_000).collect(), 0, until * 1_000_000_000)
+        };
+        let seen = Observations {
+            begin_ns: 0,
+            operations: Vec::new(),
+            windows: windows(&[5, 20], 40),
+            group_windows: [(1, windows(&[20], 40)), (2, windows(&[5], 40)), (3, windows(&[], 20))].into(),
+            faults: Vec::new(),
+            notes: Vec::new(),
+        };
+        let missing = seen.missing(&[]);
+        assert!(missing[0].starts_with("in group 2, no write was acknowledged for 35000 ms"), "{missing:?}");
+        assert_eq!(missing[1..], ["in group 3, no write was acknowledged at all"]);
     }
 }

@@ -32,7 +32,7 @@ pub fn read_histories(paths: &[PathBuf]) -> Result<Vec<Operation>, String> {
 }
 
 /// Reads all keys of `operations` on node `id`, as one read each. The node has caught up with all that was
-/// acknowledged before.
+/// acknowledged before. With groups, it reads only the keys of those that the node has.
 ///
 /// # Errors
 /// If the node does not return the keys.
@@ -46,7 +46,10 @@ pub fn final_reads(
     let export = cluster.export(id, &dir.join(format!("export-{id}.txt")))?;
     let return_ns = Some(clock_ns());
     let held: BTreeMap<&str, &str> = export.lines().filter_map(|line| line.split_once('\t')).collect();
-    let keys: BTreeSet<&str> = operations.iter().map(|operation| operation.key.as_str()).collect();
+    let keys: BTreeSet<&str> = match cluster.groups() {
+        Some(_) => export.lines().filter_map(|line| line.split('\t').next()).collect(),
+        None => operations.iter().map(|operation| operation.key.as_str()).collect(),
+    };
     Ok(keys
         .into_iter()
         .map(|key| Operation {
@@ -64,7 +67,7 @@ pub fn final_reads(
 }
 
 /// A value of [`VALUE_BYTES`] without its padding. A truncated or damaged value is returned unchanged.
-fn value_name(value: &str) -> String {
+pub(super) fn value_name(value: &str) -> String {
     let name = value.trim_end_matches('.');
     if value.len() == VALUE_BYTES && !name.contains('.') { name.to_owned() } else { value.to_owned() }
 }

@@ -41,9 +41,9 @@ impl Window {
 }
 
 /// When writes were acknowledged.
-pub fn written(operations: &[Operation]) -> Vec<u64> {
+pub fn written<'a>(operations: impl IntoIterator<Item = &'a Operation>) -> Vec<u64> {
     let is_written = |operation: &&Operation| operation.op != Op::Get && operation.outcome == Outcome::Ok;
-    operations.iter().filter(is_written).filter_map(|operation| operation.return_ns).collect()
+    operations.into_iter().filter(is_written).filter_map(|operation| operation.return_ns).collect()
 }
 
 /// The times between acknowledgements, in order. `times` need not be in order; `until` is when the run was
