@@ -170,6 +170,11 @@ impl Cluster {
         std::mem::take(&mut self.remarks.lock())
     }
 
+    /// Records something for the report that is no defect of the run.
+    pub(super) fn remark(&self, what: String) {
+        self.remarks.lock().push(what);
+    }
+
     /// Records a defect.
     pub(crate) fn defect(&self, what: String) {
         eprintln!("chaos: DEFECT: {what}");
@@ -346,7 +351,7 @@ impl Cluster {
                 let what = format!("node {id} ended by itself with {status}: {}", self.last_log_line(id));
                 match (may_end, joining) {
                     (false, _) => self.defect(what),
-                    (true, true) => self.remarks.lock().push(format!("while it joined, {what}")),
+                    (true, true) => self.remark(format!("while it joined, {what}")),
                     (true, false) => {}
                 }
                 false

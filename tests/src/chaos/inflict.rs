@@ -55,6 +55,8 @@ pub struct Inflicted {
 pub struct Inflictor<'a> {
     cluster: &'a Cluster,
     stopping: &'a AtomicBool,
+    /// Whether a node has not come back after a loss. Then the cluster is not sound, and no fault follows.
+    halted: AtomicBool,
     state: Mutex<FaultsState>,
 }
 
@@ -83,7 +85,7 @@ struct Plan {
 impl<'a> Inflictor<'a> {
     /// Injects nothing yet. When `stopping` is set, active faults are undone early.
     pub fn new(cluster: &'a Cluster, stopping: &'a AtomicBool) -> Self {
-        Self { cluster, stopping, state: Mutex::default() }
+        Self { cluster, stopping, halted: AtomicBool::new(false), state: Mutex::default() }
     }
 
     /// Draws faults from `seed` until `until`, and heals all of them: at first one of each kind in `first`,
@@ -126,7 +128,9 @@ impl<'a> Inflictor<'a> {
     }
 
     fn is_over(&self, until: Instant) -> bool {
-        Instant::now() >= until || self.stopping.load(Ordering::Relaxed)
+        Instant::now() >= until
+            || self.stopping.load(Ordering::Relaxed)
+            || self.halted.load(Ordering::Relaxed)
     }
 
     fn sleep_until(&self, wake: Instant, until: Instant) {
@@ -299,7 +303,9 @@ impl<'a> Inflictor<'a> {
                     Loss::of_file(choices)
                 };
                 let given_up = &|| self.stopping.load(Ordering::Relaxed);
-                Operator { cluster, id: plan.nodes[0], given_up }.go_through(loss)
+                let (what, is_back) = Operator { cluster, id: plan.nodes[0], given_up }.go_through(loss)?;
+                self.halted.fetch_or(!is_back, Ordering::Relaxed);
+                Ok(what)
             }
             Kind::Join => {
                 self.join(draw, plan.nodes[0])?;

@@ -5,7 +5,7 @@
 //! | the node | the operator |
 //! |---|---|
 //! | serves again | does nothing |
-//! | says that it must be replaced | runs `member replace`, and starts the node again if it ends |
+//! | or `doctor` says that it must be replaced | runs `member replace`, and starts the node again if it ends |
 //! | does not start | moves the directory aside, runs `member replace`, and lets the node join on a new one |
 
 use std::time::Duration;
@@ -34,6 +34,16 @@ const ABOUT_THE_NODE: [&str; 3] = [
     "takes no part in its cluster: replace this member",
 ];
 
+/// What `doctor` says of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    Sound,
+    /// Something is damaged, or the directory cannot be opened.
+    Damaged,
+    /// It has lost writes or votes, so the node can take no part any more.
+    Unfit,
+}
+
 /// What has brought a node back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
@@ -52,11 +62,11 @@ pub(super) struct Operator<'a> {
 
 impl Operator<'_> {
     /// Waits until all members are sound, kills the node, inflicts `loss`, and brings the node back. Returns
-    /// what was lost, and what has helped.
+    /// what was lost and what has helped, and whether the node is back.
     ///
     /// # Errors
     /// If the loss could not be made. All that goes wrong after it is a defect of the cluster.
-    pub(super) fn go_through(&self, loss: Loss) -> Result<String, String> {
+    pub(super) fn go_through(&self, loss: Loss) -> Result<(String, bool), String> {
         let Self { cluster, id, .. } = *self;
         // Otherwise this node may have the only sound copy of something.
         self.until(|| cluster.check_all_sound())?;
@@ -64,38 +74,43 @@ impl Operator<'_> {
         let lost =
             loss.inflict(&cluster.data(id)).map_err(|e| format!("its files cannot be changed: {e}"))?;
         eprintln!("chaos: on node {id}, {}", lost.what);
-        let (logged_before, is_noticed) = (cluster.log(id).len(), self.doctor_finds_damage());
-        let remedy = self.bring_back();
+        let (logged_before, finding) = (cluster.log(id).len(), self.doctor());
+        let remedy = self.bring_back(finding);
         cluster.excuse_errors(id, logged_before, &[&ABOUT_FILES[..], &ABOUT_THE_NODE].concat());
         if remedy == Ok(Remedy::Restart) {
             cluster.expect_errors(id, &ABOUT_FILES);
         }
-        if let Some(wrong) = objection(&remedy, is_noticed, lost.is_repairable) {
+        if let Some(wrong) = objection(&remedy, finding, lost.is_repairable) {
             cluster.defect(format!("on node {id}, {}: {wrong}", lost.what));
         }
         let helped = match remedy {
-            Ok(Remedy::Restart) if is_noticed => "it went on",
+            Ok(Remedy::Restart) if finding != Finding::Sound => "it went on",
             Ok(Remedy::Restart) => "no damage for doctor, it went on",
             Ok(Remedy::Replacement) => "it was replaced",
             Ok(Remedy::NewDirectory) => "it did not start, and was replaced",
             Err(_) => "it did not come back",
         };
-        Ok(format!(": {}; {helped}", lost.what))
+        Ok((format!(": {}; {helped}", lost.what), remedy.is_ok()))
     }
 
     /// Runs `doctor`, which has the exit code 1 if it finds damage or cannot open the directory.
-    fn doctor_finds_damage(&self) -> bool {
+    fn doctor(&self) -> Finding {
         let Self { cluster, id, .. } = *self;
-        match cluster.client_command().arg("doctor").arg(cluster.data(id)).output() {
-            Ok(ended) if matches!(ended.status.code(), Some(0 | 1)) => !ended.status.success(),
+        match cluster.client_command().args(["doctor", "--json"]).arg(cluster.data(id)).output() {
+            Ok(ended) if ended.status.success() => Finding::Sound,
+            Ok(ended) if ended.status.code() == Some(1) => {
+                let found: Value = serde_json::from_slice(&ended.stdout).unwrap_or_default();
+                let mut groups = found["groups"].as_array().into_iter().flatten();
+                if groups.any(|group| group["fault"].is_string()) { Finding::Unfit } else { Finding::Damaged }
+            }
             other => {
                 cluster.defect(format!("doctor has failed on the directory of node {id}: {other:?}"));
-                true
+                Finding::Damaged
             }
         }
     }
 
-    fn bring_back(&self) -> Result<Remedy, String> {
+    fn bring_back(&self, finding: Finding) -> Result<Remedy, String> {
         let Self { cluster, id, .. } = *self;
         cluster.start(id)?;
         cluster.allow_end(id);
@@ -103,6 +118,16 @@ impl Operator<'_> {
             Ok(()) => Ok(Remedy::Restart),
             Err(reason) if reason.contains(REPLACE_IT) => Ok(Remedy::Replacement),
             Err(_) if !cluster.runs(id) => Ok(Remedy::NewDirectory),
+            // A founder without any log takes itself for a new node, and only `doctor` has the advice.
+            Err(_)
+                if finding == Finding::Unfit
+                    && cluster.status(id).is_some_and(|s| s["role"] == "forming") =>
+            {
+                cluster.remark(format!(
+                    "node {id} must be replaced, but its status says that it forms a cluster"
+                ));
+                Ok(Remedy::Replacement)
+            }
             Err(reason) => Err(reason),
         })?;
         match remedy {
@@ -150,11 +175,16 @@ impl Operator<'_> {
 }
 
 /// What is against the manual in the way that a node came back.
-fn objection(remedy: &Result<Remedy, String>, is_noticed: bool, is_repairable: bool) -> Option<String> {
+fn objection(remedy: &Result<Remedy, String>, finding: Finding, is_repairable: bool) -> Option<String> {
     match remedy {
         Err(reason) => Some(format!("it did not come back within {PATIENCE:?}: {reason}")),
+        Ok(Remedy::Restart) if finding == Finding::Unfit => {
+            Some("it takes part, although doctor had found that it must not".to_owned())
+        }
         Ok(Remedy::Restart) => None,
-        Ok(_) if !is_noticed => Some("it had to be replaced, but doctor had found no damage".to_owned()),
+        Ok(_) if finding == Finding::Sound => {
+            Some("it had to be replaced, but doctor had found no damage".to_owned())
+        }
         Ok(_) if is_repairable => Some("it had to be replaced, but the others could repair this".to_owned()),
         Ok(_) => None,
     }
@@ -165,13 +195,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_may_need_a_replacement_only_for_damage_that_doctor_finds_and_nobody_can_repair() {
-        for (is_noticed, is_repairable) in [(false, false), (false, true), (true, false), (true, true)] {
-            let objects = |remedy| objection(&remedy, is_noticed, is_repairable).is_some();
-            assert!(!objects(Ok(Remedy::Restart)) && objects(Err("it waits".to_owned())));
-            for remedy in [Remedy::Replacement, Remedy::NewDirectory] {
-                assert_eq!(objects(Ok(remedy)), !is_noticed || is_repairable);
-            }
+    fn a_node_comes_back_as_doctor_has_said_and_is_not_replaced_for_what_others_can_repair() {
+        for (finding, is_repairable, may_go_on, may_be_replaced) in [
+            (Finding::Sound, false, true, false),
+            (Finding::Damaged, true, true, false),
+            (Finding::Damaged, false, true, true),
+            (Finding::Unfit, false, false, true),
+        ] {
+            let is_allowed = |remedy| objection(&remedy, finding, is_repairable).is_none();
+            assert_eq!(is_allowed(Ok(Remedy::Restart)), may_go_on);
+            assert_eq!(is_allowed(Ok(Remedy::Replacement)), may_be_replaced);
+            assert_eq!(is_allowed(Ok(Remedy::NewDirectory)), may_be_replaced);
+            assert!(!is_allowed(Err("it waits".to_owned())));
         }
     }
 }
