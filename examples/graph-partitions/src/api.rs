@@ -149,7 +149,7 @@ async fn of_partition(
     InPath(partition): InPath<u64>,
     Json(request): Json<Request>,
 ) -> JsonReply<Answer> {
-    database.answer(partition, request).await.map(Json).map_err(unavailable)
+    database.answer(partition, request).await.map(Json).map_err(|failed| (failed.status(), failed.reason))
 }
 
 /// Lets the node read the body before an extractor does, which would wait for a silent client for ever.

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use openraft_node::api::Effect;
 use openraft_node::multi::place;
 use openraft_node::{Consistency, Node};
 
 use crate::graph::{Change, DegreeCounts, Direction, Link};
-use crate::http::Client;
+use crate::http::{Client, Failed};
 use crate::plan::{Plan, PlanChange, Stage};
 use crate::state::{Answer, Command, Query, Request, State};
 
@@ -44,7 +45,7 @@ impl Database {
     }
 
     /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an
-    /// error, some of them may be; it is safe to repeat them all.
+    /// error, some of them may be; it is safe to repeat those of edges.
     pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), String> {
         let plan = self.plan().await?;
         let mut by_partition: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
@@ -66,13 +67,16 @@ impl Database {
     }
 
     /// Sends a request to the partition, on this node, if it has a replica, or else on another one that has.
-    /// Tries again until this succeeds or takes too long.
+    /// Tries again until this succeeds or takes too long, but only while that is safe.
     async fn request(&self, partition: u64, request: &Request) -> Result<Answer, String> {
         let end = Instant::now() + PATIENCE;
         let mut attempt = 0;
         loop {
             let answered = if !self.is_complete(partition) {
-                Err("it is not on all planned nodes yet: they must all run once".to_owned())
+                Err(Failed::new(
+                    "it is not on all planned nodes yet: they must all run once",
+                    Effect::NotTaken,
+                ))
             } else if self.node.groups().get(partition).is_some() {
                 self.answer(partition, request.clone()).await
             } else {
@@ -80,13 +84,18 @@ impl Database {
                     Some(member) => {
                         self.client.post(&member, &format!("/graph/v1/partitions/{partition}"), request).await
                     }
-                    None => Err("no node has it yet".to_owned()),
+                    None => Err(Failed::new("no node has it yet", Effect::NotTaken)),
                 }
             };
             match answered {
-                Err(error) if Instant::now() > end => return Err(format!("partition {partition}: {error}")),
+                Err(Failed { reason, may_take_effect: true }) if !request.is_repeatable() => {
+                    return Err(format!("partition {partition}: it may have been written: {reason}"));
+                }
+                Err(Failed { reason, .. }) if Instant::now() > end => {
+                    return Err(format!("partition {partition}: {reason}"));
+                }
                 Err(_) => tokio::time::sleep(PAUSE).await,
-                answered => return answered,
+                Ok(answer) => return Ok(answer),
             }
             attempt += 1;
         }
@@ -98,17 +107,19 @@ impl Database {
     }
 
     /// Carries out a request on this node's replica of the partition.
-    pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, String> {
+    pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, Failed> {
         let group = self.node.groups().get(partition);
-        let group = group.ok_or_else(|| format!("this node has no replica of the partition {partition}"))?;
+        let group = group.ok_or_else(|| {
+            Failed::new(format!("this node has no replica of the partition {partition}"), Effect::NotTaken)
+        })?;
         match request {
             Request::Change(changes) => {
                 let written = group.write(Command::Graph(changes)).await;
-                written.map(|()| Answer::Changed).map_err(|error| error.to_string())
+                written.map(|()| Answer::Changed).map_err(|error| Failed::new(&error, error.code().effect()))
             }
             Request::Ask { query, stale } => {
                 let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-                group.read(query, consistency).await.map_err(|error| error.to_string())
+                group.read(query, consistency).await.map_err(|error| Failed::new(error, Effect::NotTaken))
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The vertices and edges of one partition.
 //!
 //! An edge is stored twice: with the vertex where it begins, and with the one where it ends. So both
-//! directions can be followed without asking all partitions. All changes may be repeated.
+//! directions can be followed without asking all partitions. To add an edge again changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_ctl::access::Access;
+use openraft_node::api::Effect;
 use openraft_node::axum::body::Bytes;
-use openraft_node::axum::http::{HeaderValue, Method};
+use openraft_node::axum::http::{HeaderValue, Method, StatusCode};
 use openraft_node::exchange::{Connections, Exchange, Request, env_of_caller};
 use openraft_node::network_http::Dialer;
 use serde::Serialize;
@@ -17,6 +18,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest answer that is read.
 const MAX_ANSWER_BYTES: usize = 256 << 20;
+
+/// Why one attempt at a request has failed.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) reason: String,
+    /// Whether it may have taken effect all the same, or may do so later.
+    pub(crate) may_take_effect: bool,
+}
+
+impl Failed {
+    pub(crate) fn new(reason: impl ToString, effect: Effect) -> Self {
+        let may_take_effect = !matches!(effect, Effect::NotTaken | Effect::Overloaded | Effect::Refused);
+        Self { reason: reason.to_string(), may_take_effect }
+    }
+
+    /// The status with which a node tells this to the node that has asked it.
+    pub(crate) fn status(&self) -> StatusCode {
+        if self.may_take_effect { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE }
+    }
+}
 
 /// Asks nodes over HTTP. Connections stay open for later requests.
 #[derive(Clone, Debug)]
@@ -55,28 +76,39 @@ impl Client {
         path: &str,
         body: impl Into<Bytes>,
     ) -> Result<T, String> {
+        self.attempt(target, method, path, body.into()).await.map_err(|failed| failed.reason)
+    }
+
+    async fn attempt<T: DeserializeOwned>(
+        &self,
+        target: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, Failed> {
         let json = HeaderValue::from_static("application/json");
         let request = Request::new(method, path).header("content-type", json).body(body);
         let answer = self.exchange.ask(target, request, ANSWER_TIMEOUT).await;
-        let answer = answer.map_err(|error| format!("{target} {error}"))?;
+        let answer = answer.map_err(|error| Failed::new(format!("{target} {error}"), error.effect()))?;
         if !answer.status.is_success() {
-            return Err(format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body)));
+            let reason = format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
+            let is_refused =
+                answer.status == StatusCode::SERVICE_UNAVAILABLE || answer.status.is_client_error();
+            return Err(Failed { reason, may_take_effect: !is_refused });
         }
-        serde_json::from_slice(&answer.body)
-            .map_err(|error| format!("{target}: the answer is not understood: {error}"))
+        serde_json::from_slice(&answer.body).map_err(|error| {
+            Failed::new(format!("{target}: the answer is not understood: {error}"), Effect::Done)
+        })
     }
 
-    /// Like [`call`](Self::call), with a body in JSON.
-    ///
-    /// # Errors
-    /// Like [`call`](Self::call).
-    pub async fn post<T: DeserializeOwned>(
+    /// Like [`call`](Self::call), with a body in JSON, for the route on which nodes ask each other.
+    pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         target: &str,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<T, String> {
-        let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
-        self.call(target, Method::POST, path, body).await
+    ) -> Result<T, Failed> {
+        let body = serde_json::to_vec(body).map_err(|error| Failed::new(error, Effect::Refused))?;
+        self.attempt(target, Method::POST, path, body.into()).await
     }
 }

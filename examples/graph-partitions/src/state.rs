@@ -21,11 +21,22 @@ pub(crate) enum Command {
     Graph(Vec<Change>),
 }
 
-/// What one partition is to do. All of it may be repeated.
+/// What one partition is to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     Change(Vec<Change>),
     Ask { query: Query, stale: bool },
+}
+
+impl Request {
+    /// Whether it may take effect twice. Edges may. Properties may not: the second time, they would replace
+    /// what another client has written meanwhile.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        match self {
+            Self::Change(changes) => changes.iter().all(|change| matches!(change, Change::Edge { .. })),
+            Self::Ask { .. } => true,
+        }
+    }
 }
 
 /// What one partition is asked.

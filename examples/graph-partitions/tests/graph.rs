@@ -4,6 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use graph_partitions::edges::{of_packages, parse};
@@ -12,8 +15,12 @@ use graph_partitions::plan::{Plan, PlanChange, Stage};
 use graph_partitions::{Client, Degrees, Neighbour, Reached, Served, serve};
 use maplit::btreemap;
 use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 
 async fn start(dir: &Path, id: u64, cluster: &[(u64, String)]) -> Served {
     let data = dir.join(id.to_string());
@@ -150,6 +157,63 @@ async fn a_node_that_is_replaced_after_it_lost_its_disk_gets_its_partitions_agai
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     check(nodes[2].address(), &edges).await;
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+/// Passes connections on to `node`. If an answer comes to the first request with `words`, it is held back, and
+/// the connection is handed to the test, which ends it.
+async fn proxy(listener: TcpListener, node: String, words: &'static str, held: mpsc::Sender<TcpStream>) {
+    let is_first = Arc::new(AtomicBool::new(true));
+    while let Ok((mut caller, _)) = listener.accept().await {
+        let (node, held, is_first) = (node.clone(), held.clone(), is_first.clone());
+        tokio::spawn(async move {
+            let mut node = TcpStream::connect(node).await.ok()?;
+            let (mut request, mut answer, mut holds) = (vec![0; 1 << 16], vec![0; 1 << 16], false);
+            loop {
+                tokio::select! {
+                    read = caller.read(&mut request) => {
+                        let bytes = &request[..read.ok().filter(|length| *length > 0)?];
+                        holds |= String::from_utf8_lossy(bytes).contains(words) && is_first.swap(false, SeqCst);
+                        node.write_all(bytes).await.ok()?;
+                    }
+                    read = node.read(&mut answer) => match read.ok().filter(|length| *length > 0)? {
+                        _ if holds => return held.send(caller).await.ok(),
+                        length => caller.write_all(&answer[..length]).await.ok()?,
+                    },
+                }
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn properties_whose_answer_is_lost_are_not_written_again_over_later_ones() {
+    let (dir, mut cluster) = (tempfile::tempdir().unwrap(), addresses(3));
+    let behind = cluster.pop().unwrap().1;
+    let (hold, mut held) = mpsc::channel(1);
+    tokio::spawn(proxy(TcpListener::bind(&cluster[0].1).await.unwrap(), behind.clone(), "earlier", hold));
+    let mut nodes = Vec::new();
+    for (id, listen) in [(1, Some(behind.clone())), (2, None)] {
+        let data = dir.path().join(id.to_string());
+        nodes.push(serve(id, &data, cluster.clone(), Vec::new(), listen, (1, 1)).await.unwrap());
+    }
+    let put = async |node: String, value: &'static str| {
+        let (path, body) = ("/graph/v1/properties?vertex=ann", format!(r#"{{"name":"{value}"}}"#));
+        Client::default().call::<()>(&node, hyper::Method::PUT, path, body).await
+    };
+    // Node 1 has the only partition, so node 2 passes the request on. It is taken once the partition is there.
+    soon(async { while put(cluster[1].1.clone(), "first").await.is_err() {} }).await;
+    let earlier = tokio::spawn(put(cluster[1].1.clone(), "earlier"));
+    let connection = soon(held.recv()).await;
+    put(behind.clone(), "later").await.unwrap();
+    drop(connection);
+
+    let answer = earlier.await.unwrap();
+    let found: BTreeMap<String, String> = get(&behind, "properties?vertex=ann").await;
+    assert_eq!(found["name"], "later");
+    assert!(answer.as_ref().is_err_and(|error| error.contains("may have been written")), "{answer:?}");
     for node in nodes {
         node.shutdown().await.unwrap();
     }
