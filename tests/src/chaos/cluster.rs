@@ -26,6 +26,9 @@ const STOP_PATIENCE: Duration = Duration::from_secs(120);
 /// How often the export of a node is tried.
 const EXPORT_ATTEMPTS: u32 = 5;
 
+/// What a node logs when it meets a full disk.
+pub(super) const NO_SPACE: &str = "No space left on device";
+
 /// A cluster of processes. All of them end when it is dropped.
 pub struct Cluster {
     /// The program of clients and administrator.
@@ -283,7 +286,7 @@ impl Cluster {
     pub(super) fn fill_disk(&self, id: u64) {
         let mut node = self.node(id);
         node.may_end = true;
-        node.expected_words.push("No space left on device");
+        node.expected_words.push(NO_SPACE);
         if let Err(error) = node.disk.fill() {
             drop(node);
             self.defect(format!("the disk of node {id} cannot be filled: {error}"));

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, NO_SPACE};
 use super::disk::DataFiles;
 use super::fault::{Draw, Kind};
 use super::load;
@@ -272,15 +272,17 @@ impl<'a> Inflictor<'a> {
             }
             Kind::DiskFull => {
                 let id = plan.nodes[0];
+                let complaints = || cluster.log(id).matches(NO_SPACE).count();
+                let complaints_before = complaints();
                 cluster.fill_disk(id);
                 // The usual load would fit into the store's existing files for a long time.
                 let loaded = load::burst(cluster);
                 dwell();
-                let ended = !cluster.runs(id);
+                let is_noticed = !cluster.runs(id) || complaints() > complaints_before;
                 cluster.free_disk(id);
                 loaded?;
-                // If no write has failed, the node keeps running and the fault had no effect.
-                if ended { Ok(String::new()) } else { Err("it ran on".to_owned()) }
+                // If no write has failed, the fault had no effect.
+                if is_noticed { Ok(String::new()) } else { Err("it did not notice".to_owned()) }
             }
             Kind::Damage | Kind::DamageAll => {
                 plan.nodes.iter().for_each(|id| cluster.kill(*id));
