@@ -480,7 +480,11 @@ impl Cluster {
         if let Some(reason) = self.why_not_ready(id) {
             return Err(format!("node {id} is not ready: {reason}"));
         }
-        self.admin(&["health", "--endpoints", &self.network.address(id)]).map(drop)
+        match self.groups() {
+            // The check of its groups has read in each of them.
+            Some(_) => Ok(()),
+            None => self.admin(&["health", "--endpoints", &self.network.address(id)]).map(drop),
+        }
     }
 
     /// The same for all members.
