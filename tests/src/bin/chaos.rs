@@ -135,7 +135,7 @@ fn nodes(arguments: &Arguments) -> Result<(PathBuf, Option<Groups>), String> {
         return Ok((find(arguments.raft_kv.as_ref(), "raft-kv", "raft-kv")?, None));
     };
     let groups = Groups {
-        keys: Keys { groups, count: arguments.keys.max(groups) },
+        keys: Keys::new(groups, arguments.keys),
         raftctl: find(arguments.raftctl.as_ref(), "openraft-ctl", "raftctl")?,
         chaos: std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?,
     };

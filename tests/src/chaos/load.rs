@@ -9,6 +9,7 @@ use std::time::Instant;
 use openraft_test_support::process::Process;
 
 use super::cluster::Cluster;
+use super::groups::Keys;
 
 /// The length of the values. What is stored is the name of the value, filled up with dots.
 pub const VALUE_BYTES: usize = 128;
@@ -120,12 +121,12 @@ impl Load {
     }
 }
 
-/// The command of a load process on `keys` keys, or on those of the groups. Only `raft-kv` takes `options`.
+/// The command of a load process on `keys` keys. Only `raft-kv` takes `options`.
 fn bench(cluster: &Cluster, keys: u64, options: &[&str]) -> Command {
     let mut command;
     if let Some(groups) = cluster.groups() {
         command = groups.task(cluster, "bench");
-        command.args(groups.keys.arguments());
+        command.args(Keys::new(groups.keys.groups, keys).arguments());
     } else {
         command = cluster.client_command();
         command.args(["bench", "--keys", &keys.to_string()]).args(options);

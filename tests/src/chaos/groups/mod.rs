@@ -43,6 +43,11 @@ pub struct Keys {
 }
 
 impl Keys {
+    /// `count` keys in so many `groups`, or more, so that each group has one.
+    pub fn new(groups: u64, count: u64) -> Self {
+        Self { groups, count: count.max(groups) }
+    }
+
     /// The names, each with its group. A name begins with that, as in `g3-k10-5`; its end makes `graph` choose
     /// this partition.
     fn names(self) -> Vec<(u64, String)> {
@@ -79,7 +84,7 @@ impl Groups {
     /// The options of `graph serve`.
     pub(super) fn node_options(&self) -> Vec<String> {
         // Each group has only a part of the writes, and must still take snapshots within seconds.
-        let snapshots = ["--snapshot-every=100", "--snapshot-keep=20"].map(str::to_owned);
+        let snapshots = ["--snapshot-every=40", "--snapshot-keep=10"].map(str::to_owned);
         let size = [format!("--partitions={}", self.keys.groups), format!("--replicas={REPLICAS}")];
         [size, snapshots].concat()
     }
