@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft_test_support::http::{self, Response};
@@ -191,9 +192,11 @@ fn send(address: &str, method: &str, path: &str, body: &str, timeout: Duration) 
 impl Bench {
     fn run(&self) -> Result<(), String> {
         let (keys, end) = (&self.keys.names(), Instant::now() + Duration::from_secs(self.seconds));
+        let writes = &AtomicUsize::new(0);
         let operations: Vec<Operation> = std::thread::scope(|scope| {
-            let clients: Vec<_> =
-                (0..self.clients).map(|client| scope.spawn(move || self.work(client, keys, end))).collect();
+            let clients: Vec<_> = (0..self.clients)
+                .map(|client| scope.spawn(move || self.work(client, keys, writes, end)))
+                .collect();
             clients.into_iter().flat_map(|client| client.join().expect("a client does not panic")).collect()
         });
         if let Some(path) = &self.history {
@@ -208,13 +211,27 @@ impl Bench {
         if ok > 0 { Ok(()) } else { Err("no operation was answered".to_owned()) }
     }
 
-    /// One client: an operation after the other, and half of them writes.
-    fn work(&self, client: u64, keys: &[(u64, String)], end: Instant) -> Vec<Operation> {
+    /// One client: an operation after the other, and half of them writes. `writes` counts those of all clients.
+    fn work(
+        &self,
+        client: u64,
+        keys: &[(u64, String)],
+        writes: &AtomicUsize,
+        end: Instant,
+    ) -> Vec<Operation> {
         let mut rng = SmallRng::seed_from_u64(self.seed.wrapping_add(client));
         let mut operations = Vec::new();
         while Instant::now() < end {
-            let key = keys[rng.random_range(0..keys.len())].1.clone();
             let op = if self.history.is_none() || rng.random_range(0..2) == 0 { Op::Put } else { Op::Get };
+            // Writes go to the groups in turn, so that none is long without one by chance.
+            let groups = self.keys.groups as usize;
+            let turn = if op == Op::Put {
+                writes.fetch_add(1, Ordering::Relaxed)
+            } else {
+                rng.random_range(0..groups)
+            };
+            let of_group: Vec<_> = keys.iter().skip(turn % groups).step_by(groups).collect();
+            let key = of_group[rng.random_range(0..of_group.len())].1.clone();
             let value = (op == Op::Put).then(|| format!("c{client}-{}", operations.len()));
             let call_ns = clock_ns();
             let (outcome, read) = judge(op, self.request(client, &key, value.as_deref()));
