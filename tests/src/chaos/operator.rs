@@ -131,7 +131,7 @@ impl Operator<'_> {
             Err(reason) => Err(reason),
         })?;
         match remedy {
-            Remedy::Restart => {}
+            Remedy::Restart => return Ok(remedy),
             // The command waits until the node is back, and a program may need a new start for that.
             Remedy::Replacement => std::thread::scope(|scope| {
                 let replaced = scope.spawn(|| self.until(|| self.replace(remedy)));
@@ -147,13 +147,12 @@ impl Operator<'_> {
                 self.until(|| self.replace(remedy))?;
             }
         }
-        cluster.wait_ready(id, PATIENCE, self.given_up)?;
-        self.until(|| cluster.check_sound(id))?;
+        self.until(|| self.start_if_ended().and_then(|()| cluster.check_sound(id)))?;
         cluster.delete_old_files(id)?;
         Ok(remedy)
     }
 
-    /// Starts the node if it has stopped to move its files aside.
+    /// Starts the node if it does not run, for example because it has stopped to move its files aside.
     fn start_if_ended(&self) -> Result<(), String> {
         if self.cluster.runs(self.id) { Ok(()) } else { self.cluster.start(self.id) }
     }
