@@ -287,6 +287,8 @@ impl Cluster {
         let mut node = self.node(id);
         node.may_end = true;
         node.expected_words.push(NO_SPACE);
+        // A replica that comes or goes is written to sled, which has words of its own for a full disk.
+        node.expected_words.extend(self.groups().map(|_| "the disk has no room left"));
         if let Err(error) = node.disk.fill() {
             drop(node);
             self.defect(format!("the disk of node {id} cannot be filled: {error}"));
