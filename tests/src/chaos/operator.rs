@@ -75,7 +75,7 @@ impl Operator<'_> {
             loss.inflict(&cluster.data(id)).map_err(|e| format!("its files cannot be changed: {e}"))?;
         eprintln!("chaos: on node {id}, {}", lost.what);
         let (logged_before, finding) = (cluster.log(id).len(), self.doctor());
-        let remedy = self.bring_back(finding);
+        let remedy = self.bring_back();
         cluster.excuse_errors(id, logged_before, &[&ABOUT_FILES[..], &ABOUT_THE_NODE].concat());
         if remedy == Ok(Remedy::Restart) {
             cluster.expect_errors(id, &ABOUT_FILES);
@@ -110,7 +110,7 @@ impl Operator<'_> {
         }
     }
 
-    fn bring_back(&self, finding: Finding) -> Result<Remedy, String> {
+    fn bring_back(&self) -> Result<Remedy, String> {
         let Self { cluster, id, .. } = *self;
         cluster.start(id)?;
         cluster.allow_end(id);
@@ -118,16 +118,6 @@ impl Operator<'_> {
             Ok(()) => Ok(Remedy::Restart),
             Err(reason) if reason.contains(REPLACE_IT) => Ok(Remedy::Replacement),
             Err(_) if !cluster.runs(id) => Ok(Remedy::NewDirectory),
-            // A founder without any log takes itself for a new node, and only `doctor` has the advice.
-            Err(_)
-                if finding == Finding::Unfit
-                    && cluster.status(id).is_some_and(|s| s["role"] == "forming") =>
-            {
-                cluster.remark(format!(
-                    "node {id} must be replaced, but its status says that it forms a cluster"
-                ));
-                Ok(Remedy::Replacement)
-            }
             Err(reason) => Err(reason),
         })?;
         match remedy {
