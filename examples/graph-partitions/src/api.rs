@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::database::Database;
 use crate::edges;
 use crate::graph::{Change, DegreeCounts, Direction, Link};
-use crate::http::Client;
+use crate::http::{Client, Failed};
 use crate::reconcile::{self, DatabaseSize};
 use crate::state::{Answer, Request, State};
 
@@ -93,7 +93,7 @@ fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> JsonReply<T> {
 async fn load(Held(database): Held<Database>, text: String) -> JsonReply<Loaded> {
     let changes = edges::parse(&text).map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
     let edges = changes.len() / 2;
-    database.change(changes).await.map_err(unavailable)?;
+    database.change(changes).await.map_err(Failed::for_client)?;
     Ok(Json(Loaded { edges }))
 }
 
@@ -125,7 +125,7 @@ async fn describe(
     Json(properties): Json<BTreeMap<String, String>>,
 ) -> JsonReply<()> {
     let change = Change::Properties { vertex: asked.vertex.into(), properties };
-    database.change(vec![change]).await.map(Json).map_err(unavailable)
+    database.change(vec![change]).await.map(Json).map_err(Failed::for_client)
 }
 
 async fn partitions(Held(database): Held<Database>) -> Json<Vec<PartitionInfo>> {
@@ -149,7 +149,7 @@ async fn of_partition(
     InPath(partition): InPath<u64>,
     Json(request): Json<Request>,
 ) -> JsonReply<Answer> {
-    database.answer(partition, request).await.map(Json).map_err(|failed| (failed.status(), failed.reason))
+    database.answer(partition, request).await.map(Json).map_err(Failed::for_node)
 }
 
 /// Lets the node read the body before an extractor does, which would wait for a silent client for ever.

@@ -46,8 +46,8 @@ impl Database {
 
     /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an
     /// error, some of them may be; it is safe to repeat those of edges.
-    pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), String> {
-        let plan = self.plan().await?;
+    pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), Failed> {
+        let plan = self.plan().await.map_err(|reason| Failed::new(reason, Effect::NotTaken))?;
         let mut by_partition: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
         for change in changes {
             let partition = plan.partition_of(change.vertex()).unwrap_or_default();
@@ -57,18 +57,18 @@ impl Database {
             for some in changes.chunks(CHANGES_AT_ONCE) {
                 self.request(partition, &Request::Change(some.to_vec())).await?;
             }
-            Ok::<_, String>(())
+            Ok::<_, Failed>(())
         });
         try_join_all(writes).await.map(drop)
     }
 
     async fn ask(&self, partition: u64, query: Query, stale: bool) -> Result<Answer, String> {
-        self.request(partition, &Request::Ask { query, stale }).await
+        self.request(partition, &Request::Ask { query, stale }).await.map_err(|failed| failed.reason)
     }
 
     /// Sends a request to the partition, on this node, if it has a replica, or else on another one that has.
     /// Tries again until this succeeds or takes too long, but only while that is safe.
-    async fn request(&self, partition: u64, request: &Request) -> Result<Answer, String> {
+    async fn request(&self, partition: u64, request: &Request) -> Result<Answer, Failed> {
         let end = Instant::now() + PATIENCE;
         let mut attempt = 0;
         loop {
@@ -89,10 +89,11 @@ impl Database {
             };
             match answered {
                 Err(Failed { reason, may_take_effect: true }) if !request.is_repeatable() => {
-                    return Err(format!("partition {partition}: it may have been written: {reason}"));
+                    let reason = format!("partition {partition}: it may have been written: {reason}");
+                    return Err(Failed { reason, may_take_effect: true });
                 }
                 Err(Failed { reason, .. }) if Instant::now() > end => {
-                    return Err(format!("partition {partition}: {reason}"));
+                    return Err(Failed::new(format!("partition {partition}: {reason}"), Effect::NotTaken));
                 }
                 Err(_) => tokio::time::sleep(PAUSE).await,
                 Ok(answer) => return Ok(answer),

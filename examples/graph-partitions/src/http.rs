@@ -33,9 +33,18 @@ impl Failed {
         Self { reason: reason.to_string(), may_take_effect }
     }
 
-    /// The status with which a node tells this to the node that has asked it.
-    pub(crate) fn status(&self) -> StatusCode {
-        if self.may_take_effect { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE }
+    /// The answer for a client.
+    pub(crate) fn for_client(self) -> (StatusCode, String) {
+        let status =
+            if self.may_take_effect { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE };
+        (status, self.reason)
+    }
+
+    /// The answer for another node. It is not 503, which release 0.2.0 also sends after an unknown outcome.
+    pub(crate) fn for_node(self) -> (StatusCode, String) {
+        let status =
+            if self.may_take_effect { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::MISDIRECTED_REQUEST };
+        (status, self.reason)
     }
 }
 
@@ -92,9 +101,7 @@ impl Client {
         let answer = answer.map_err(|error| Failed::new(format!("{target} {error}"), error.effect()))?;
         if !answer.status.is_success() {
             let reason = format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
-            let is_refused =
-                answer.status == StatusCode::SERVICE_UNAVAILABLE || answer.status.is_client_error();
-            return Err(Failed { reason, may_take_effect: !is_refused });
+            return Err(Failed { reason, may_take_effect: !answer.status.is_client_error() });
         }
         serde_json::from_slice(&answer.body).map_err(|error| {
             Failed::new(format!("{target}: the answer is not understood: {error}"), Effect::Done)

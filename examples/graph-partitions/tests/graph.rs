@@ -213,7 +213,10 @@ async fn properties_whose_answer_is_lost_are_not_written_again_over_later_ones()
     let answer = earlier.await.unwrap();
     let found: BTreeMap<String, String> = get(&behind, "properties?vertex=ann").await;
     assert_eq!(found["name"], "later");
-    assert!(answer.as_ref().is_err_and(|error| error.contains("may have been written")), "{answer:?}");
+    assert!(
+        answer.as_ref().is_err_and(|error| error.contains("504") && error.contains("may have been written")),
+        "{answer:?}"
+    );
     for node in nodes {
         node.shutdown().await.unwrap();
     }
