@@ -198,7 +198,9 @@ impl Marker {
         let is_foreign = |name: &str| {
             !BESIDE_NO_STORE.contains(&name) && (!had_store || names::is_of_store(name) || name == RESTORE)
         };
-        match names.iter().find(|name| is_foreign(name)) {
+        // The advice depends on the name. `false` comes before `true`.
+        let foreign = names.iter().filter(|name| is_foreign(name));
+        match foreign.min_by_key(|name| (**name != RESTORE, !names::is_of_store(name))) {
             Some(name) => Err(OpenError::Foreign { dir: dir.to_owned(), found: name.to_string() }),
             None => Ok(None),
         }
@@ -263,6 +265,16 @@ mod tests {
             std::fs::write(dir.path().join(MARKER), bytes).unwrap();
             let read = Marker::read(dir.path());
             assert!(matches!(read, Err(OpenError::Damaged { .. })), "byte {at}: {read:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_marker_the_name_that_says_most_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["a-note", names::BLOBS, RESTORE] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            let read = Marker::read(dir.path());
+            assert!(matches!(&read, Err(OpenError::Foreign { found, .. }) if found == name), "{read:?}");
         }
     }
 
