@@ -78,8 +78,10 @@ async fn ask_leader<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let (group, env) = (running.group, &replicas.parts.env);
     let end = env.now() + replicas.parts.call_timeout();
-    // A member that hangs uses up all the time. So the leader is asked first, if one is known.
+    // A member that hangs uses up the time that it gets. So the leader is asked first, if one is known. It
+    // gets only half of the time, because it may have been replaced.
     let (mut named, mut turns) = (running.other_leader(), 0..);
+    let mut first_within = named.is_some().then(|| replicas.parts.call_timeout() / 2);
     // Those that have no replica of the group.
     let mut without: Vec<C::Node> = Vec::new();
     loop {
@@ -97,7 +99,8 @@ async fn ask_leader<C: RaftTypeConfig>(
         let reply = if running.leads() {
             do_as_leader(replicas, running, &question).await?
         } else if let Some(member) = named.take().or_else(next_member) {
-            let asked = ask_to_do(replicas, running, &member, question.clone(), end.since(env.now()));
+            let within = first_within.take().unwrap_or_else(|| end.since(env.now()));
+            let asked = ask_to_do(replicas, running, &member, question.clone(), within);
             let reply = replicas.changes.until_stopped(asked).await?;
             asked_now = Some(member.1);
             reply.unwrap_or_else(not_now)
