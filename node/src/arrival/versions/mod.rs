@@ -127,7 +127,7 @@ impl Versions {
     async fn follow(&self, plan: RaisePlan, raft: &dyn AnyRaft) -> Option<()> {
         let to = match plan {
             RaisePlan::Agreed { version, .. } => version,
-            RaisePlan::Ask => ClusterVersion::NEWEST,
+            RaisePlan::Ask => self.first.unwrap_or(ClusterVersion::NEWEST),
         };
         let is_over = |m: &Metrics| self.committed(m) >= to || (plan == RaisePlan::Ask && m.follows());
         loop {
