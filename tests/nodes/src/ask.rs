@@ -4,10 +4,11 @@ use std::fmt::Display;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft_node::{Group, Node};
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Group, Node, ReadError};
 
-use crate::ledger::Ledger;
-use crate::scene::Cluster;
+use crate::ledger::{Ledger, is_locked};
+use crate::scene::{Cluster, SECOND};
 
 /// Runs `work` on a node of `cluster`.
 pub(crate) fn ask<'a, T: Send + 'static, E: Display, F>(
@@ -38,13 +39,13 @@ where
     })
 }
 
-/// Calls `look` with the state of a node's replica of `group`, if that runs.
+/// Calls `look` with the state of a node's replica of `group`, if that runs and can be read now.
 pub(crate) fn peek<T>(
     cluster: &Cluster,
     (id, group): (u64, u64),
     look: impl FnOnce(&Ledger) -> T,
 ) -> Option<T> {
-    cluster.look(id, |node| Some(node.group(group)?.peek(look))).ok()?
+    cluster.look(id, |node| Some(node.group(group).filter(|_| !is_locked())?.peek(look))).ok()?
 }
 
 /// The state of a replica after a linearizable read.
@@ -54,6 +55,15 @@ pub(crate) fn confirmed_state(
     group: u64,
 ) -> BoxFuture<'_, Result<Ledger, String>> {
     ask_group(cluster, (id, group), async |replica| {
-        replica.read(0, Default::default()).await.map(|_| replica.peek(Ledger::clone))
+        replica.read(0, Default::default()).await?;
+        Ok::<_, ReadError>(state_of(&replica).await)
     })
+}
+
+/// A copy of the state, as soon as it can be read. The caller runs on the replica's node.
+pub(crate) async fn state_of(replica: &Group<Ledger>) -> Ledger {
+    while is_locked() {
+        sleep(SECOND / 1_000).await;
+    }
+    replica.peek(Ledger::clone)
 }

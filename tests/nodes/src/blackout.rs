@@ -49,7 +49,9 @@ pub(crate) async fn blackout(scene: &Scene) {
     let late = victim(scene);
     let mut stopped = BTreeMap::new();
     for id in scene.members() {
-        stopped.insert(id, Stopped::by(scene, id, Stop::PowerFailure).await);
+        let is_hit = id != behind && id != late || scene.chance.one_in(4);
+        let how = if is_hit { Stop::IdlePowerFailure } else { Stop::PowerFailure };
+        stopped.insert(id, Stopped::by(scene, id, how).await);
     }
     scene.book().is_quiet = true;
     heal_lines(scene);
@@ -57,7 +59,7 @@ pub(crate) async fn blackout(scene: &Scene) {
     for (&id, node) in &stopped {
         let mut found = node.examine().await;
         // Most bits are in entries that no start reads any more.
-        for _ in 0..if id != behind && id != late || scene.chance.one_in(4) { FLIPS } else { 0 } {
+        for _ in 0..if node.is_torn { 0 } else { FLIPS } {
             scene.book().damaged.insert(id);
             Target::of(scene, id).spoil(Files::SegmentsAlike, &[Harm::Bit]);
             found = node.examine().await;
@@ -93,7 +95,7 @@ async fn judge(scene: &Scene, known: &BTreeMap<u64, Known>, down: Option<u64>) {
             scene.tell(format_args!("the group {group} need not serve"));
             continue;
         }
-        let sound = voters.iter().filter(|(.., found)| found.damaged_entries.is_empty());
+        let sound = voters.iter().filter(|(.., found)| !needs_repair(found));
         if 2 * sound.count() <= holders.len() {
             scene.count(Event::DamagedMajority, group);
         }

@@ -102,8 +102,8 @@ impl User {
             outcome: Outcome::Unknown,
             read: None,
         };
+        self.scene.uses(group);
         let mut book = self.scene.book();
-        book.groups.entry(group).and_modify(|group| group.last_used = self.scene.now());
         book.history.push(operation);
         book.history.len() - 1
     }

@@ -8,14 +8,14 @@ use openraft_node::{Misfit, Node};
 
 use crate::absence::{self, Absence};
 use crate::ask::{ask, peek};
-use crate::doctor::{Stop, Stopped, damage_in};
-use crate::faults::{heal_lines, victim};
+use crate::doctor::{Stopped, damage_in};
+use crate::faults::{heal_lines, leader, victim};
 use crate::ledger::Ledger;
 use crate::machines::{replace_store, wipe};
 use crate::operator::changing;
 use crate::scene::{SECOND, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
-use crate::{groups, twin};
+use crate::{groups, tools, twin};
 
 /// Keeps copies of some directories, to put them back later. Every group must have three voters.
 pub(crate) fn copy_directories(scene: &Scene) {
@@ -81,27 +81,33 @@ fn spoil_running(scene: &Scene, id: u64) {
 /// entries at each start.
 async fn rot(scene: &Scene, id: u64) {
     let target = Target::of(scene, id);
-    for _ in 0..=scene.below(5) {
+    for _ in 0..=scene.below(7) {
+        // The others have purged different parts of what it needs.
+        let group = scene.pick(scene.groups_of(id)).unwrap_or(0);
+        let other = leader(scene, group)
+            .filter(|_| !scene.chance.one_in(3))
+            .unwrap_or_else(|| scene.any_present(group));
+        let _snapshot = scene.begin(tools::take_snapshot(scene.clone(), other, group));
+        sleep(scene.millis(0, 1_500)).await;
         let stopped = Stopped::somehow(scene, id).await;
-        (0..=scene.below(16)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
+        let flips = if stopped.is_torn { 1 } else { 1 + scene.below(16) };
+        (0..flips).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
         target.disk.slow_down_reads(scene.millis(0, 20));
         drop(stopped);
-        sleep(scene.millis(2_000, 6_000)).await;
+        sleep(scene.millis(1_500, 4_000)).await;
     }
     target.disk.slow_down_reads(Duration::ZERO);
 }
 
 async fn spoil_stopped(scene: &Scene, id: u64) {
     let (stopped, target) = (Stopped::somehow(scene, id).await, Target::of(scene, id));
-    // The evidence of the last round may not have reached the device.
-    let is_torn = stopped.how == Stop::PowerFailure || target.disk.counts().failures > 0;
-    let some = |harms| if is_torn { Harm::PLAIN } else { harms };
     match scene.below(6) {
-        0 | 1 => target.spoil(Files::All, some(Harm::ALL)),
-        2 => target.spoil(Files::Segments, some(Harm::SHORTENING)),
+        _ if stopped.is_torn => target.spoil(Files::All, Harm::PLAIN),
+        0 | 1 => target.spoil(Files::All, Harm::ALL),
+        2 => target.spoil(Files::Segments, Harm::SHORTENING),
         3 => (0..=scene.below(3)).for_each(|_| target.spoil(Files::Snapshots, Harm::PLAIN)),
         4 => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::PLAIN)),
-        _ => (0..3).for_each(|_| target.spoil(Files::ButEvidence, some(Harm::SHORTENING))),
+        _ => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::SHORTENING)),
     }
     // It checks what it is told.
     stopped.examine().await.ok();

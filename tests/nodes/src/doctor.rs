@@ -22,7 +22,9 @@ pub(crate) enum Stop {
 pub(crate) struct Stopped<'a> {
     scene: &'a Scene,
     pub(crate) id: u64,
-    pub(crate) how: Stop,
+    /// Whether the evidence of the last round may be lost. Then a store notices only one changed bit or
+    /// unreadable block for certain.
+    pub(crate) is_torn: bool,
     /// The last entry that each replica had applied, of those that took part in their groups.
     pub(crate) applied: BTreeMap<u64, u64>,
 }
@@ -47,6 +49,7 @@ impl<'a> Stopped<'a> {
         };
         let applied = scene.groups_of(id).into_iter().filter_map(applied).collect();
         scene.tell(format_args!("node {id} is stopped: {how:?}"));
+        let is_torn = how == Stop::PowerFailure || !scene.book().settled.contains(&id);
         scene.book().held.insert(id);
         let machine = scene.cluster.machine(id);
         match how {
@@ -58,7 +61,7 @@ impl<'a> Stopped<'a> {
         if how == Stop::IdlePowerFailure {
             machine.cut_power();
         }
-        Self { scene, id, how, applied }
+        Self { scene, id, is_torn, applied }
     }
 
     /// Reads the directory. If that is called intact, it must have all that the node had applied.

@@ -49,9 +49,13 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
         })
     };
     scene.until(format!("node {id} joins the group {group}"), attempt).await;
-    scene.book().groups.entry(group).or_default().holders.insert(id);
+    scene.book().groups.entry(group).and_modify(|known| {
+        known.holders.insert(id);
+        known.had_twin.remove(&id);
+    });
     scene.tell(format_args!("node {id} has joined the group {group}"));
     scene.count(Event::Join, group);
+    scene.uses(group);
     settle(scene, group).await;
 }
 

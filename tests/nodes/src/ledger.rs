@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
+use openraft_adapters::system::{simulated, thread};
 use openraft_node::{App, LogId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The application of the simulated nodes. A query asks for the value of a key.
@@ -45,6 +49,8 @@ pub struct Write {
     /// What the key must hold, if the write has a condition.
     pub(crate) expect: Option<Option<u64>>,
     pub(crate) ballast: Ballast,
+    /// How long it takes to apply.
+    pub(crate) work: Duration,
 }
 
 impl Write {
@@ -69,6 +75,7 @@ impl App for Ledger {
     type Answer = Option<u64>;
 
     fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
+        work_for(write.work);
         if !self.names.insert(write.name) {
             self.twice = Some(write.name);
         }
@@ -84,4 +91,28 @@ impl App for Ledger {
     fn query(&self, key: u8) -> Option<u64> {
         self.keys.get(&key).map(|(name, _)| *name)
     }
+}
+
+/// The programs in which a thread sleeps in `apply`, once for each such thread.
+static AT_WORK: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+
+/// A number that only the caller's program has.
+fn own_program() -> usize {
+    simulated().map_or(0, |program| Arc::as_ptr(&program).addr())
+}
+
+fn work_for(duration: Duration) {
+    if !duration.is_zero() {
+        AT_WORK.lock().push(own_program());
+        thread::sleep(duration);
+        let mut at_work = AT_WORK.lock();
+        let own = at_work.iter().position(|program| *program == own_program());
+        at_work.swap_remove(own.expect("it was added"));
+    }
+}
+
+/// Whether a state of the caller's program is locked by a thread that waits for its turn. Then `peek` would
+/// block the thread that gives the turns.
+pub(crate) fn is_locked() -> bool {
+    AT_WORK.lock().contains(&own_program())
 }

@@ -42,7 +42,8 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
             .copy(directory())
             .inspect(|copy| workshop.disk().put(&place(*id), copy));
     }
-    let Some(Advice { id, fill_from, loses_nothing }) = advice(scene, &workshop, &survivors).await? else {
+    let Some(Advice { id, fill_from, loses_nothing, .. }) = advice(scene, &workshop, &survivors).await?
+    else {
         let has_state =
             applied.values().any(|applied| applied.get(&0).is_some_and(|names| !names.is_empty()));
         return if has_state {
@@ -74,7 +75,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     if scene.chance.one_in(2) && !recover_again(scene, &recovered, &workshop, &target).await? {
         return Ok(());
     }
-    for _ in 0..scene.below(30) {
+    for _ in 0..=scene.below(30) {
         scene.until("writing to the only node", || write_through(scene, &recovered, id)).await;
     }
     // The state is in memory, and so stays whole.
@@ -91,16 +92,21 @@ async fn recover_again(
     target: &Target<'_>,
 ) -> Result<bool, String> {
     let id = target.id;
+    let before = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
     recovered.shutdown(id).await;
     target.spoil(Files::Segments, &[Harm::LostBlock]);
     workshop.disk().heal();
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
-    if advice(scene, workshop, &[id].into()).await?.is_none() {
+    let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into()).await? else {
         return Ok(false);
-    }
+    };
     carry_out(scene, workshop, id, Vec::new(), recovered.address(id).to_string()).await?;
     scene.count(Event::RecoveryOfOnlyVoter, 0);
-    move_in(workshop, recovered, id).await.map(|()| true)
+    move_in(workshop, recovered, id).await?;
+    let state = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
+    // It must have said so if it loses something.
+    check(scene, id, 0, &state, &if changes_nothing { before.names } else { BTreeSet::new() })?;
+    Ok(true)
 }
 
 /// Starts node `id` on the directory that was recovered in the `workshop`.
@@ -136,7 +142,10 @@ fn applied_on(scene: &Scene, id: u64) -> Applied {
 struct Advice {
     id: u64,
     fill_from: Vec<PathBuf>,
+    /// Of what the other directories have.
     loses_nothing: bool,
+    /// Of what this one has had.
+    changes_nothing: bool,
 }
 
 /// The directory that the comparison advises, or else any that can be recovered. `None` if there is none.
@@ -164,6 +173,7 @@ async fn advice(
         id: ids[at],
         fill_from: comparison.choices[at].fill_from.clone(),
         loses_nothing: comparison.best.is_some(),
+        changes_nothing: comparison.choices[at].changes.is_empty(),
     }))
 }
 

@@ -183,6 +183,11 @@ impl Scene {
         book.meetings.count(event, during);
     }
 
+    /// Notes that `group` is awake.
+    pub(crate) fn uses(&self, group: u64) {
+        self.book().groups.entry(group).and_modify(|group| group.last_used = self.now());
+    }
+
     /// Notes that a condition holds for `duration`.
     pub(crate) fn lasts(&self, during: During, duration: Duration) {
         self.book().lasting.insert(during, self.now() + duration);
@@ -261,13 +266,14 @@ impl Scene {
     pub(crate) fn new_write(&self) -> Write {
         let mut book = self.book();
         book.last_name += 1;
-        Write { name: book.last_name, key: u8::MAX, ..Write::default() }
+        Write { name: book.last_name, key: u8::MAX, work: self.settings.apply_time, ..Write::default() }
     }
 
     /// Gives such a write to a replica.
     pub(crate) fn write(&self, id: u64, group: u64) -> BoxFuture<'_, Result<Written, String>> {
         let write = self.new_write();
         let name = write.name;
+        self.uses(group);
         let note = move |written: &Result<Written, String>| {
             if let (Ok(_), Some(known)) = (written, self.book().groups.get_mut(&group)) {
                 known.acknowledged.insert(name);

@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) clients: u64,
     /// One write in this many has a large ballast.
     pub(crate) heavy_one_in: u32,
+    /// How long it takes to apply one write.
+    pub(crate) apply_time: Duration,
     pub(crate) ending: Ending,
     pub(crate) credentials: Credentials,
     pub(crate) first_version: ClusterVersion,
@@ -107,6 +109,7 @@ impl Settings {
             },
             distance: Duration::from_millis(if rng.random_bool(0.4) { rng.random_range(10..80) } else { 0 }),
             spreads_leaders: rng.random(),
+            apply_time: Duration::from_millis([0, 0, 5, 20][rng.random_range(0..4)]),
             conditions,
             config,
             steps,

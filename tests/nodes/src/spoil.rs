@@ -19,7 +19,7 @@ pub(crate) enum Harm {
 }
 
 impl Harm {
-    /// A store notices these, whatever else has happened to it.
+    /// A store notices one of these without its evidence.
     pub(crate) const PLAIN: &[Self] = &[Self::Bit, Self::Bit, Self::Bit, Self::UnreadableBlock];
     /// A file that a running node has open does not go away for it.
     pub(crate) const OF_BLOCKS: &[Self] = &[Self::Bit, Self::Bit, Self::UnreadableBlock, Self::LostBlock];

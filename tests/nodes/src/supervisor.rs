@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft_adapters::simulation::{DiskCounts, sleep};
 
 use crate::absence::Absence;
-use crate::meetings::Event;
+use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
 
 /// A node that stops must name the fault of its disk, in one of these words.
@@ -20,6 +20,7 @@ struct Unit {
     /// What the faults of its disk had done when it was started, and when it was last looked at.
     at_start: DiskCounts,
     last: DiskCounts,
+    started: Duration,
     /// When it is started, if it does not run or has met a failure of its disk.
     due: Option<Duration>,
 }
@@ -52,6 +53,8 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     }
     let (has_failed, was_full) =
         (counts.failures > unit.at_start.failures, counts.refusals > unit.at_start.refusals);
+    // A store also asks how much room there is.
+    let was_full = was_full || scene.book().lasting.get(&During::FullDisk) >= Some(&unit.started);
     let failed_group =
         scene.cluster.look(id, |node| node.groups().list().into_iter().find(|info| info.role == "failed"));
     let cause = match failed_group {
@@ -79,7 +82,7 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     };
     if scene.now() >= *unit.due.get_or_insert_with(|| scene.now() + pause()) {
         scene.tell(format_args!("node {id} is started"));
-        (unit.at_start, unit.due) = (counts, None);
+        (unit.at_start, unit.started, unit.due) = (counts, scene.now(), None);
         scene.cluster.launch(id);
     }
 }

@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use openraft_adapters::system::fs::{self, File};
 use openraft_node::{Backup, BackupError, Consistency, Node};
 
-use crate::ask::{ask, ask_group, confirmed_state};
+use crate::ask::{ask, ask_group, confirmed_state, state_of};
 use crate::faults::victim;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
@@ -47,11 +47,7 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
             }
         }
         Tool::Ready => probe(&scene, id).await,
-        Tool::Snapshot => {
-            ask_group(cluster, (id, group), async |replica| replica.raft().trigger().snapshot().await)
-                .await
-                .ok();
-        }
+        Tool::Snapshot => take_snapshot(scene.clone(), id, group).await,
         Tool::Transfer => {
             ask_group(cluster, (id, group), async move |replica| replica.transfer_leader(to).await)
                 .await
@@ -62,6 +58,12 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
         }
         Tool::RaiseVersion => raise_version(&scene, id).await,
     }
+}
+
+pub(crate) async fn take_snapshot(scene: Scene, id: u64, group: u64) {
+    ask_group(&scene.cluster, (id, group), async |replica| replica.raft().trigger().snapshot().await)
+        .await
+        .ok();
 }
 
 async fn raise_version(scene: &Scene, id: u64) {
@@ -76,8 +78,10 @@ async fn raise_version(scene: &Scene, id: u64) {
 /// A node that says that it is ready has all writes that were acknowledged before it was asked.
 async fn probe(scene: &Scene, id: u64) {
     let due = scene.acknowledged(0);
-    let ready =
-        async |node: Node<Ledger>| node.raft_node().check_ready().await.map(|()| node.peek(Ledger::clone));
+    let ready = async |node: Node<Ledger>| {
+        node.raft_node().check_ready().await?;
+        Ok::<_, String>(state_of(&node.group(0).expect("every node has it")).await)
+    };
     if let Ok(state) = ask(&scene.cluster, id, ready).await {
         scene.check(format_args!("node {id}, which says that it is ready,"), 0, &state, &due);
     }

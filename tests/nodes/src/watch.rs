@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt;
 use openraft_adapters::simulation::sleep;
 use openraft_node::engine::Replica;
-use openraft_node::{LogId, Misfit, ServerState};
+use openraft_node::{LogId, Misfit, Node, ServerState};
 
 use crate::ask::peek;
+use crate::ledger::Ledger;
 use crate::meetings::{During, Event};
 use crate::scene::{Metrics, SECOND, Scene};
 
@@ -73,7 +75,9 @@ fn check_state(scene: &Scene, id: u64, group: u64) {
 
 /// A node must not delete a replica that it should have, nor take a group for destroyed that goes on.
 fn check_ends(scene: &Scene, id: u64) {
-    let Ok(listed) = scene.cluster.look(id, |node| node.groups().list()) else { return };
+    // A node that shuts down lists no groups.
+    let list = |node: &Node<Ledger>| node.closing().now_or_never().is_none().then(|| node.groups().list());
+    let Ok(Some(listed)) = scene.cluster.look(id, list) else { return };
     for group in scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id)) {
         if listed.iter().all(|info| info.group != group) {
             scene.fail(format!("node {id} has deleted its replica of the group {group}"));
