@@ -2,6 +2,7 @@
 //! must bear any number of them at once.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::ServerState;
@@ -77,6 +78,11 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     let tell = |what: String| scene.tell(format_args!("{number}: {what}"));
     match fault {
         Fault::PowerFailure => {
+            // Transfers are short, so it waits for one now and then.
+            let end = scene.now() + if scene.chance.one_in(3) { long } else { Duration::ZERO };
+            while scene.now() < end && !scene.sends_snapshot() {
+                sleep(SECOND / 100).await;
+            }
             tell(format!("node {id} loses power"));
             scene.count(Event::PowerFailure, 0);
             return machine.cut_power();
@@ -111,6 +117,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
         }
         Fault::StalledDisk => {
             tell(format!("the disk of node {id} stands still for {long:?}"));
+            scene.lasts(During::StalledDisk, long);
             return machine.disk().stall(long);
         }
         Fault::FullDisk => {

@@ -53,6 +53,7 @@ pub(crate) enum During {
     Damage,
     Partition,
     FullDisk,
+    StalledDisk,
     Pause,
     Outage,
     Stranger,

@@ -161,8 +161,7 @@ impl Scene {
     pub(crate) fn count(&self, event: Event, group: u64) {
         let (now, members) = (self.now(), self.members());
         let programs: Vec<_> = members.iter().map(|id| self.program(*id)).collect();
-        let sends = |node: &Node<Ledger>| !node.raft_node().snapshot_transfers().list().is_empty();
-        let transfers = members.iter().any(|id| self.cluster.look(*id, sends) == Ok(true));
+        let transfers = self.sends_snapshot();
         let mut book = self.book();
         let idle = book.groups.get(&group).map(|group| (now - group.last_used).as_millis() as u64);
         let conditions = [
@@ -181,6 +180,12 @@ impl Scene {
         let during: Vec<_> =
             lasting.chain(conditions).filter_map(|(during, holds)| holds.then_some(during)).collect();
         book.meetings.count(event, during);
+    }
+
+    /// Whether a member sends a snapshot to another.
+    pub(crate) fn sends_snapshot(&self) -> bool {
+        let sends = |node: &Node<Ledger>| !node.raft_node().snapshot_transfers().list().is_empty();
+        self.members().into_iter().any(|id| self.cluster.look(id, sends) == Ok(true))
     }
 
     /// Notes that `group` is awake.
