@@ -203,7 +203,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "nodes",
-        what: "whole nodes on virtual time, `simulate-nodes --seeds 0..100`, until the first violation",
+        what: "whole nodes on virtual time, `simulate-nodes --seeds 0..200`, until the first violation",
         runs: &[
             PROTOCOL[0],
             PROTOCOL[1],
@@ -218,7 +218,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[Program {
             package: NODES,
             target: Target::Bin("simulate-nodes"),
-            arguments: &["--seeds", "0..100"],
+            arguments: &["--seeds", "0..200"],
         }],
         limit: Duration::from_secs(1_200),
         searches: false,
