@@ -14,8 +14,15 @@ const FAILURE: &[&str] = &["Input/output error"];
 const NO_ROOM: &[&str] = &["No space left", "no storage space", "MiB left"];
 /// A node that starts again in its process waits only a second for the last sync of its old store.
 const STALL: &[&str] = &["in this very process"];
-const DAMAGE: &[&str] =
-    &["damaged", "Input/output error", "cannot be read", "set back", "holds no store", "written in format"];
+const DAMAGE: &[&str] = &[
+    "damaged",
+    "Input/output error",
+    "cannot be read",
+    "set back",
+    "holds no store",
+    "written in format",
+    "being replaced",
+];
 
 #[derive(Default)]
 struct Unit {
