@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use openraft_node::{Examination, GroupExamination};
+use futures::FutureExt;
+use openraft_node::{Examination, GroupExamination, Node};
 
 use crate::faults::victim;
+use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Scene, directory};
 
@@ -27,6 +29,8 @@ pub(crate) struct Stopped<'a> {
     pub(crate) is_torn: bool,
     /// The last entry that each replica had applied, of those that took part in their groups.
     pub(crate) applied: BTreeMap<u64, u64>,
+    /// The groups that it has listed, if it was shut down. Otherwise it may not have stored a removal.
+    listed: Option<Vec<u64>>,
 }
 
 impl Drop for Stopped<'_> {
@@ -50,6 +54,12 @@ impl<'a> Stopped<'a> {
         let applied = scene.groups_of(id).into_iter().filter_map(applied).collect();
         scene.tell(format_args!("node {id} is stopped: {how:?}"));
         let is_torn = how == Stop::PowerFailure || !scene.book().settled.contains(&id);
+        let list = |node: &Node<Ledger>| {
+            let listed = node.groups().list().into_iter().map(|info| info.group);
+            node.closing().now_or_never().is_none().then(|| listed.collect())
+        };
+        let mut listed = scene.cluster.look(id, list).ok().flatten();
+        let counts = scene.cluster.machine(id).disk().counts();
         scene.book().held.insert(id);
         let machine = scene.cluster.machine(id);
         match how {
@@ -61,7 +71,8 @@ impl<'a> Stopped<'a> {
         if how == Stop::IdlePowerFailure {
             machine.cut_power();
         }
-        Self { scene, id, is_torn, applied }
+        listed.take_if(|_| how != Stop::Shutdown || is_torn || machine.disk().counts() != counts);
+        Self { scene, id, is_torn, applied, listed }
     }
 
     /// Reads the directory. If that is called intact, it must have all that the node had applied.
@@ -108,8 +119,10 @@ impl<'a> Stopped<'a> {
                 return Err(format!("lacks the id of the group {group}"));
             }
         }
-        let own = self.scene.groups_of(self.id);
-        let is_stray = |replica: &&GroupExamination| !replica.has_ended && !own.contains(&replica.group);
+        let (Some(listed), own) = (&self.listed, self.scene.groups_of(self.id)) else { return Ok(()) };
+        let is_stray = |GroupExamination { group, has_ended, .. }: &&GroupExamination| {
+            !has_ended && !own.contains(group) && !listed.contains(group)
+        };
         found.groups.iter().find(is_stray).map_or(Ok(()), |replica| {
             Err(format!("has a replica of the group {}, which the node had given up", replica.group))
         })
