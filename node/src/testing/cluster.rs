@@ -65,7 +65,7 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 /// - Only one thread runs at a time. If `apply` or `query` blocks until the test does something, the test
 ///   hangs.
 /// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them
-///   certificates only in [`client_with`](Self::client_with): any other one dials the real network. Run tools
+///   certificates only in [`as_client`](Self::as_client): any other one dials the real network. Run tools
 ///   such as `Examination::read` in a program of a [`machine`](Self::machine), or they use the real disk.
 /// - Files with tokens and certificates are read from the real disk.
 /// - `h2` reads the real clock. If a real second passes between the reset of a stream and its last frame, the
@@ -178,18 +178,14 @@ impl<A: App> TestCluster<A> {
 
     /// A new client that knows the addresses of these nodes.
     pub fn client_of(&self, ids: impl IntoIterator<Item = u64>) -> Client<A> {
-        self.client_with(ids, |client| client)
+        let addresses: Vec<_> = ids.into_iter().map(|id| self.address(id).to_string()).collect();
+        self.as_client(|| Client::connect(addresses))
     }
 
-    /// Like [`client_of`](Self::client_of). `change` runs on the client's machine, and may give it certificates.
-    pub fn client_with(
-        &self,
-        ids: impl IntoIterator<Item = u64>,
-        change: impl FnOnce(Client<A>) -> Client<A>,
-    ) -> Client<A> {
-        let addresses: Vec<_> = ids.into_iter().map(|id| self.address(id).to_string()).collect();
-        let program = self.0.clients.program().unwrap_or_else(|| self.0.clients.start());
-        program.call(|| change(Client::connect(addresses)))
+    /// Calls `work` on the machine of the clients. Give a client its certificates here. Also drop it here, if
+    /// the test goes on: elsewhere its connections close in a random order.
+    pub fn as_client<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.0.clients.program().unwrap_or_else(|| self.0.clients.start()).call(work)
     }
 
     /// Runs `work` in the program of a node, and returns its result. Do not keep the handle that it gets.

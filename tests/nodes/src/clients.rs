@@ -39,11 +39,34 @@ impl Fate {
     }
 }
 
+/// A client of the present members. It is made and dropped on its own machine.
+struct Connected(Option<Client<Ledger>>, Scene);
+
+impl Connected {
+    fn new(scene: &Scene) -> Self {
+        let client = scene.cluster.client_of(scene.members());
+        Self(
+            Some(scene.cluster.as_client(|| scene.settings.credentials.give_to_client(client))),
+            scene.clone(),
+        )
+    }
+
+    fn get(&self) -> &Client<Ledger> {
+        self.0.as_ref().expect("only `drop` takes it")
+    }
+}
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        self.1.cluster.as_client(|| self.0 = None);
+    }
+}
+
 struct User {
     scene: Scene,
     id: u64,
     /// For the group 0. The other groups are reached through a node, as a route of the application does.
-    client: Client<Ledger>,
+    client: Connected,
     sessions: BTreeMap<u64, ClientSession>,
     /// The last value that it has seen, by group and key.
     seen: BTreeMap<(u64, u8), Option<u64>>,
@@ -51,7 +74,7 @@ struct User {
 
 /// Runs one client for ever.
 pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
-    let client = scene.client();
+    let client = Connected::new(&scene);
     let mut user =
         User { scene: scene.clone(), id, client, sessions: BTreeMap::new(), seen: BTreeMap::new() };
     loop {
@@ -63,7 +86,7 @@ pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
         };
         let Some(group) = scene.pick(scene.groups().into_iter().filter(is_busy)) else { continue };
         if scene.chance.one_in(40) {
-            user.client = scene.client();
+            user.client = Connected::new(&scene);
         }
         let key = scene.below(KEYS) as u8;
         if scene.chance.one_in(3) { user.read(group, key).await } else { user.write(group, key).await }
@@ -126,7 +149,7 @@ impl User {
         let Some(id) = self.node_for(group) else { return };
         let at = self.call(Op::Get, group, key, None);
         let found = match group == 0 && scene.chance.one_in(2) {
-            true => self.client.read(key, consistency).await.ok(),
+            true => self.client.get().read(key, consistency).await.ok(),
             false => {
                 let read = async move |replica: Group<Ledger>| replica.read(key, consistency).await;
                 ask_group(&scene.cluster, (id, group), read).await.ok()
@@ -144,7 +167,7 @@ impl User {
         let (name, op) = (write.name, if expect.is_some() { Op::Cas } else { Op::Put });
         let at = self.call(op, group, key, Some(&write));
         let fate = match scene.below(3) {
-            0 if group == 0 => Fate::of(&self.client.write(write).await),
+            0 if group == 0 => Fate::of(&self.client.get().write(write).await),
             1 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
             _ => self.write_in_session(group, write).await,
         };

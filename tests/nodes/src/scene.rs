@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use openraft_adapters::simulation::{Chance, Lines, Program, Witness, World, sleep, start};
 use openraft_node::engine::Replica;
-use openraft_node::{Client, Node, NodeTypes, RaftMetrics, TestCluster};
+use openraft_node::{Node, NodeTypes, RaftMetrics, TestCluster};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -244,10 +244,6 @@ impl Scene {
             self.book().is_quiet = true;
             sleep(Duration::from_millis(rest) + SECOND).await;
         }
-    }
-
-    pub(crate) fn client(&self) -> Client<Ledger> {
-        self.cluster.client_with(self.members(), |client| self.settings.credentials.give_to_client(client))
     }
 
     /// The group 0 and the others.
