@@ -5,7 +5,7 @@
 //! | the node | the operator |
 //! |---|---|
 //! | serves again | does nothing |
-//! | or `doctor` says that it must be replaced | runs `member replace`, and starts the node again if it ends |
+//! | says that it must be replaced | runs `member replace`, and starts the node again if it ends |
 //! | does not start | moves the directory aside, runs `member replace`, and lets the node join on a new one |
 
 use std::time::Duration;

@@ -37,6 +37,14 @@ async fn a_directory_of_a_cluster_of_another_name_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_with_a_log_and_no_marker_is_called_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("log")).unwrap();
+    let here = Node::<Words>::builder(1, dir.path()).cluster(addresses(1));
+    refusal(here, "is not empty and holds no store (found …): if a node has used it, it is damaged").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_with_the_files_of_another_is_refused_and_they_stay() {
     let dir = tempfile::tempdir().unwrap();
     let thesis = dir.path().join("thesis.txt");
