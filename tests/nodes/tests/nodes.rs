@@ -115,9 +115,11 @@ async fn a_leader_that_shuts_down_leaves_no_client_waiting() {
     }
 }
 
-/// Four nodes, each with a replica of the group 1, which node 4 leads.
+/// Four nodes, each with a replica of the group 1, which node 4 leads. Their calls end before a connection to a
+/// node that hangs is given up.
 async fn with_a_group(seed: u64) -> Cluster {
-    let cluster = Cluster::start(4, seed).await;
+    let cluster =
+        Cluster::start_with(4, seed, |_, node| node.config(|config| config.write_timeout_ms = 900)).await;
     cluster.on(4, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
     for id in 1..=3 {
         let members = [cluster.address(4).to_string()];
