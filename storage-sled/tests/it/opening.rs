@@ -6,7 +6,7 @@ use openraft_adapters::engine::Vote;
 use openraft_adapters::{IdentityStore, flushed};
 use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
-use crate::support::{SEGMENT, T, append, format, id, open, options, read_all, run};
+use crate::support::{SEGMENT, T, append, format, id, open, options, read_all, run, state_format};
 
 fn refusal(dir: &std::path::Path, options: SledOptions<u64>) -> (OpenError, String) {
     let error = SledStore::<T>::open(dir, options).err().expect("the directory is refused");
@@ -160,15 +160,13 @@ fn a_directory_of_another_cluster_is_refused() {
 fn a_directory_of_another_format_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
-    let marker = dir.path().join("openraft-store");
-    let text = fs::read_to_string(&marker).unwrap();
-    assert!(text.contains("format: 7"));
-    fs::write(&marker, text.replace("format: 7", "format: 99")).unwrap();
+    assert_eq!(format(dir.path()), "format: 7");
+    state_format(dir.path(), 99);
     let (error, _) = refusal(dir.path(), options());
     assert!(matches!(error, OpenError::Newer { found: 99, known: 7, .. }));
-    fs::write(&marker, text.replace("format: 7", "format: 8")).unwrap();
+    state_format(dir.path(), 8);
     assert!(matches!(refusal(dir.path(), options()).0, OpenError::Newer { found: 8, .. }));
-    fs::write(&marker, text.replace("format: 7", "format: 2")).unwrap();
+    state_format(dir.path(), 2);
     let (error, _) = refusal(dir.path(), options());
     assert!(matches!(error, OpenError::Older { found: 2, known: 3, .. }));
 }

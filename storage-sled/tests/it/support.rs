@@ -110,3 +110,11 @@ pub(crate) fn format(dir: &Path) -> String {
     let text = std::fs::read_to_string(dir.join("openraft-store")).unwrap();
     text.lines().find(|line| line.starts_with("format: ")).unwrap().to_owned()
 }
+
+/// Changes the format in the marker, and its checksum, as another release would.
+pub(crate) fn state_format(dir: &Path, number: u32) {
+    let marker = dir.join("openraft-store");
+    let text = std::fs::read_to_string(&marker).unwrap().replace(&format(dir), &format!("format: {number}"));
+    let (text, _) = text.split_once("checksum: ").unwrap();
+    std::fs::write(&marker, format!("{text}checksum: {:08x}\n", crc32fast::hash(text.as_bytes()))).unwrap();
+}

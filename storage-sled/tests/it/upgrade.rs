@@ -13,7 +13,7 @@ use openraft_log_store::LogStore;
 use openraft_storage_sled::{GoBackError, OpenError, Release, SledStore};
 use openraft_test_support::files::copy_dir;
 
-use crate::support::{T, append, format, id, meta, normal, open, options, raw, run};
+use crate::support::{T, append, format, id, meta, normal, open, options, raw, run, state_format};
 
 const HEAD: u8 = 0x10;
 const RECORD: u8 = 0x20;
@@ -93,13 +93,6 @@ pub(crate) async fn in_format(dir: &Path, number: u32) {
         }
     }
     state_format(dir, number);
-}
-
-fn state_format(dir: &Path, number: u32) {
-    let marker = dir.join("openraft-store");
-    let text = fs::read_to_string(&marker).unwrap().replace(&format(dir), &format!("format: {number}"));
-    let (text, _) = text.split_once("checksum: ").unwrap();
-    fs::write(&marker, format!("{text}checksum: {:08x}\n", crc32fast::hash(text.as_bytes()))).unwrap();
 }
 
 #[tokio::test]
