@@ -73,6 +73,16 @@ fn checksum(content: &str) -> String {
     format!("{:08x}\n", crc32fast::hash(content.as_bytes()))
 }
 
+fn is_whole(text: &str) -> bool {
+    text.rsplit_once(CHECKSUM).is_some_and(|(content, stated)| stated == checksum(content))
+}
+
+/// Whether `text` matches its checksum with a known format in the place of the `stated` one.
+fn has_changed_format(text: &str, stated: &str) -> bool {
+    let stated = format!("format: {stated}\n");
+    (FIRST_FORMAT..=EVIDENCE).any(|known| is_whole(&text.replacen(&stated, &format!("format: {known}\n"), 1)))
+}
+
 /// The state of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -152,14 +162,17 @@ impl Marker {
             value(name)?.parse::<u32>().map_err(|_| damaged(format!("has no number in its line {name:?}")))
         };
         let format = number("format")?;
-        if !is_known(format) {
-            return Err(MarkerError::Newer(format));
-        }
-        if format < FIRST_FORMAT {
-            return Err(MarkerError::Older(format));
+        let whole = is_whole(text);
+        // Another release may seal its marker in another way, so a wrong checksum alone shows no damage.
+        if whole || !has_changed_format(text, &value("format")?) {
+            if !is_known(format) {
+                return Err(MarkerError::Newer(format));
+            }
+            if format < FIRST_FORMAT {
+                return Err(MarkerError::Older(format));
+            }
         }
         // A wrong state or segment size could destroy the database, so check the checksum before using them.
-        let whole = text.rsplit_once(CHECKSUM).is_some_and(|(content, stated)| stated == checksum(content));
         if !whole {
             return Err(damaged("does not match its checksum".to_owned()));
         }
@@ -266,6 +279,16 @@ mod tests {
             let read = Marker::read(dir.path());
             assert!(matches!(read, Err(OpenError::Damaged { .. })), "byte {at}: {read:?}");
         }
+    }
+
+    #[test]
+    fn a_changed_digit_of_the_format_is_damage_and_not_another_release() {
+        let text = Marker::sample(8 << 20).text();
+        for digit in (0..=9).filter(|digit| *digit != FIRST_FORMAT) {
+            let parsed = Marker::parse(&text.replace("format: 3", &format!("format: {digit}")));
+            assert!(matches!(parsed, Err(MarkerError::Damaged(_))), "{digit}: {parsed:?}");
+        }
+        assert_eq!(Marker::parse("format: 9\nsealed: in another way\n"), Err(MarkerError::Newer(9)));
     }
 
     #[test]
