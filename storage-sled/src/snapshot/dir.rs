@@ -50,7 +50,7 @@ pub(crate) fn remove(store: &Path) -> io::Result<()> {
 }
 
 /// The group and the number in the name of a complete snapshot.
-fn numbers(path: &Path) -> Option<(u64, u64)> {
+pub(super) fn numbers(path: &Path) -> Option<(u64, u64)> {
     let (group, number) = path.file_name()?.to_str()?.split_once('-')?;
     Some((group.parse().ok()?, number.parse().ok()?))
 }

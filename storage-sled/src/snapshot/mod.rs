@@ -46,8 +46,21 @@ struct SnapshotsState<C: RaftTypeConfig> {
     /// A snapshot that was received completely, but is not installed yet.
     received: Option<Arc<StoredSnapshot<C>>>,
     next_number: u64,
+    /// The snapshots with lower numbers were begun before all were removed. None of them may be kept: the
+    /// thread of a writer may still finish after its state machine has ended.
+    removed_below: u64,
     /// Whether the opening has found only snapshots with a damaged description.
     found_lost: bool,
+}
+
+impl<C: RaftTypeConfig> SnapshotsState<C> {
+    fn check_not_removed(&self, stored: &StoredSnapshot<C>) -> Result<(), StorageError> {
+        if stored.number() >= self.removed_below {
+            return Ok(());
+        }
+        let action = format!("keeping snapshot {:?}", stored.meta().snapshot_id);
+        Err(StorageError::message(action, "all snapshots of its group were removed after it was begun"))
+    }
 }
 
 struct Group<C: RaftTypeConfig> {
@@ -58,8 +71,8 @@ struct Group<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Group<C> {
     fn new(current: Option<Arc<StoredSnapshot<C>>>, next_number: u64, found_lost: bool) -> Arc<Self> {
-        let state = Mutex::new(SnapshotsState { current, received: None, next_number, found_lost });
-        Arc::new(Self { state, replacing: SlowMutex::new(()) })
+        let state = SnapshotsState { current, received: None, next_number, removed_below: 0, found_lost };
+        Arc::new(Self { state: Mutex::new(state), replacing: SlowMutex::new(()) })
     }
 }
 
@@ -228,13 +241,18 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
     }
 
     /// Keeps a received snapshot until it is installed. It replaces one that was received before.
-    pub(crate) fn keep_received(&self, stored: Arc<StoredSnapshot<C>>) {
-        let old = self.of_group.state.lock().received.replace(stored);
+    pub(crate) fn keep_received(&self, stored: Arc<StoredSnapshot<C>>) -> Result<(), StorageError> {
+        let mut state = self.of_group.state.lock();
+        state.check_not_removed(&stored)?;
+        let old = state.received.replace(stored);
+        drop(state);
         drop(old);
+        Ok(())
     }
 
     /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no
-    /// current one. No state machine may use them any more.
+    /// current one. No state machine may use them any more. A snapshot that was begun earlier and is finished
+    /// later fails.
     ///
     /// # Errors
     /// If they cannot be removed.
@@ -243,7 +261,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         self.replace(move |shared| {
             let old = {
                 let mut state = this.of_group.state.lock();
-                state.found_lost = false;
+                (state.found_lost, state.removed_below) = (false, state.next_number);
                 (state.current.take(), state.received.take())
             };
             snapshot_dir::remove_group(&*shared.disk, &shared.dir, this.group)
@@ -277,6 +295,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         origin: Origin,
     ) -> Result<bool, StorageError> {
         let state = &self.of_group.state;
+        state.lock().check_not_removed(&stored)?;
         let stays = |current: &Arc<StoredSnapshot<C>>| {
             let is_useless = origin == Origin::Received && current.unreadable.load(Ordering::Acquire);
             current.meta().last_log_id > stored.meta().last_log_id && !is_useless
@@ -386,8 +405,7 @@ impl<C: RaftTypeConfig> SnapshotSink for Sink<C> {
 
     async fn finish(self: Box<Self>) -> Result<(), StorageError> {
         let stored = self.output.finish().await?;
-        self.snapshots.keep_received(stored);
-        Ok(())
+        self.snapshots.keep_received(stored)
     }
 
     async fn abort(self: Box<Self>) {
@@ -426,5 +444,17 @@ mod tests {
         store.clear(8).await.unwrap();
         assert!(known().is_empty());
         assert!(next_number(7) >= unused);
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_is_finished_after_its_group_was_cleared_is_not_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
+        let meta = SnapshotMetaOf::<T>::default();
+        let (writer, sink) = (store.snapshots(7).writer(meta.clone()), store.snapshots(7).sink(&meta));
+        store.clear(7).await.unwrap();
+        assert!(writer.finish().await.is_err() && sink.finish().await.is_err());
+        assert!(store.snapshots(7).current().is_none() && store.snapshots(7).received(&meta).is_none());
+        store.snapshots(7).write(meta, "of the next replica".into()).await.unwrap();
     }
 }

@@ -36,6 +36,11 @@ impl<C: RaftTypeConfig> StoredSnapshot<C> {
         &self.file.manifest.meta
     }
 
+    /// Snapshots of a group are numbered in the order in which they were begun.
+    pub(super) fn number(&self) -> u64 {
+        super::dir::numbers(self.file.path()).expect("the store has named the file").1
+    }
+
     /// Notes that a read of its content has failed.
     pub(crate) fn note_unreadable(&self) {
         self.unreadable.store(true, Ordering::Release);
