@@ -236,12 +236,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
         Ok(log.log_state().await?.last_log_id.is_some() || snapshots.current().is_some())
     }
 
-    /// Stops a replica. When this returns, it acknowledges nothing more.
+    /// Stops a replica. When this returns, it acknowledges nothing more, and writes no record.
     pub(crate) async fn stop(&self, running: &Running<C>) {
         running.stop_joining();
         if let Err(fatal) = running.raft.shutdown().await {
             tracing::debug!(group = running.group, %fatal, "the replica had stopped already");
         }
+        running.joining_has_ended().await;
         self.parts.mailboxes.close(running.group);
         self.lock().note_stopped(running.group);
     }

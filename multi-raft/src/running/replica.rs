@@ -98,6 +98,14 @@ impl<C: RaftTypeConfig> Running<C> {
         }
     }
 
+    /// Waits until the task that asks for admission is gone. After [`stop_joining`](Self::stop_joining), it
+    /// may still run on another thread until its next await, and submit a record.
+    pub(crate) async fn joining_has_ended(&self) {
+        let mut standing = self.arriving().standing.clone();
+        // The task has the sender.
+        while standing.changed().await.is_ok() {}
+    }
+
     /// The entry that has admitted this replica, as far as it knows.
     pub(crate) fn admitted(&self) -> Option<LogIdOf<C>> {
         let (me, metrics) = (self.raft.replica(), self.raft.metrics());

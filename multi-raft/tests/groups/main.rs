@@ -26,7 +26,7 @@ use openraft_adapters::memory::{
 };
 use openraft_adapters::{
     Env, GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupServer, GroupStage,
-    GroupStore, LogIdOf, MailboxMap, RaftLogStorage, RaftServer, SnapshotStore, StorageError,
+    GroupStore, LogIdOf, MailboxMap, RaftLogStorage, RaftServer, SnapshotStore, Spawn, StorageError,
     declare_raft_types,
 };
 use openraft_engine::{BasicNode, MembershipChange, StoreId};
@@ -175,6 +175,8 @@ struct Cluster {
     own_disk: MemDisk<Types>,
     /// The nodes that are asked before a group is created.
     members: Vec<u64>,
+    /// Starts the tasks of the nodes, from their next start on.
+    spawner: Option<Arc<dyn Spawn>>,
     /// The nodes whose answers are rewritten, from their next start on.
     rewrites: BTreeMap<u64, Rewrite>,
     /// The states that were opened last, by node and group.
@@ -207,6 +209,9 @@ impl Cluster {
         let members = self.members.clone();
         parts.members = Arc::new(move || Some(members.iter().map(|id| (*id, address(*id))).collect()));
         parts.spread_leaders = self.spread_leaders;
+        if let Some(spawner) = &self.spawner {
+            parts.env.spawner = spawner.clone();
+        }
         let undialled = self.undialled.clone();
         parts.undialled = Arc::new(move || undialled.lock().clone());
         // After a snapshot, the log still has the last membership.

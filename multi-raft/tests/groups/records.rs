@@ -1,5 +1,8 @@
 //! Records and logs that do not fit each other, and stores that were set back.
 
+use futures::future::BoxFuture;
+use openraft_adapters::TaskHandle;
+
 use super::*;
 
 /// A node that has created the group 7, written 5, and stopped.
@@ -170,4 +173,36 @@ async fn a_replica_whose_entries_were_contradicted_keeps_them_when_it_is_removed
     let _third = cluster.start(3).await;
     pass(60).await;
     assert!(cluster.has_log(3));
+}
+
+/// The task that joins a group goes on for five seconds after it was aborted. On another thread, it would go
+/// on until its next await.
+struct LateAborts;
+
+impl Spawn for LateAborts {
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> TaskHandle {
+        let real = tokio::spawn(task).abort_handle();
+        if name != "group-arrival" {
+            return TaskHandle::new(real);
+        }
+        let order = tokio::spawn(std::future::pending::<()>());
+        let handle = TaskHandle::new(order.abort_handle());
+        tokio::spawn(async move {
+            order.await.unwrap_err();
+            pass(5).await;
+            real.abort();
+        });
+        handle
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_is_removed_while_it_joins_writes_no_record_afterwards() {
+    let mut cluster = Cluster { spawner: Some(Arc::new(LateAborts)), ..Cluster::default() };
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    tokio::time::timeout(Duration::from_secs(1), second.join(7, vec![address(1)])).await.unwrap_err();
+    second.discard(7, |_, _| async { Ok(()) }).await.unwrap();
+    first.lead(7).await.unwrap();
+    pass(10).await;
+    assert!(cluster.stage(2).is_none_or(|stage| !stage.has_replica()), "{:?}", cluster.stage(2));
 }
