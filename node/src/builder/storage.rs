@@ -1,14 +1,16 @@
 //! Where the node of an application keeps its data, and how it opens that.
 
+#[cfg(feature = "sled")]
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 #[cfg(feature = "sled")]
-use openraft_adapters::system::thread::spawn_blocking;
+use openraft_adapters::system::{process_id, thread::spawn_blocking};
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
 use openraft_client::App;
 #[cfg(feature = "sled")]
-use openraft_storage_sled::{SledOptions, SledStore};
+use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
 use crate::app::types::NodeTypes;
 #[cfg(feature = "sled")]
@@ -80,23 +82,41 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
     })
 }
 
-/// Opens the store in `dir`. If the node has noted that its cluster has removed this store, moves it aside
-/// and creates a new one.
+/// Opens the store in `dir`. A node that is being replaced starts again by itself, and its process may still
+/// close the old store: this waits for it, because the disk may be slow. For any other node, a directory in
+/// use is a mistake.
 #[cfg(feature = "sled")]
-fn open_store<C: NodeTypeConfig>(
-    dir: &std::path::Path,
-    options: SledOptions<u64>,
-) -> Result<Arc<SledStore<C>>, String> {
-    let store = SledStore::<C>::open(dir, options.clone()).map_err(|error| error.to_string())?;
-    let old_store = RejoinNote::read(dir)?.and_then(|note| note.old_store);
+fn open_store<C: NodeTypeConfig>(dir: &Path, options: SledOptions<u64>) -> Result<Arc<SledStore<C>>, String> {
+    /// Each attempt waits a second for the lock.
+    const ATTEMPTS: u32 = 60;
+    let is_replaced = || matches!(RejoinNote::read(dir), Ok(Some(RejoinNote { old_store: Some(_), .. })));
+    let mut attempts = 1..;
+    loop {
+        match open_unless_removed(dir, &options) {
+            Err(OpenError::InUse { process, .. })
+                if process == process_id() && is_replaced() && attempts.next() < Some(ATTEMPTS) => {}
+            opened => return opened.map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// If the node has noted that its cluster has removed the store in `dir`, moves it aside and creates a new one.
+#[cfg(feature = "sled")]
+fn open_unless_removed<C: NodeTypeConfig>(
+    dir: &Path,
+    options: &SledOptions<u64>,
+) -> Result<Arc<SledStore<C>>, OpenError> {
+    let store = SledStore::<C>::open(dir, options.clone())?;
+    // The start reads the note again, and fails if it cannot.
+    let old_store = RejoinNote::read(dir).ok().flatten().and_then(|note| note.old_store);
     if old_store != Some(IdentityStore::identity(&*store).replica.store_id) {
         return Ok(store);
     }
     drop(store);
-    let aside = openraft_storage_sled::set_aside(dir).map_err(|error| error.to_string())?;
+    let aside = openraft_storage_sled::set_aside(dir)?;
     tracing::warn!(
         id = options.node_id, to = %aside.display(),
         "the old files of this node were moved aside; keep them until the cluster serves all data without them"
     );
-    SledStore::open(dir, options).map_err(|error| error.to_string())
+    SledStore::open(dir, options.clone())
 }

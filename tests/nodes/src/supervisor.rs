@@ -12,15 +12,13 @@ use crate::scene::{SECOND, Scene};
 /// A node that stops must name the fault of its disk, in one of these words.
 const FAILURE: &[&str] = &["Input/output error"];
 const NO_ROOM: &[&str] = &["No space left", "no storage space", "MiB left"];
-/// A node that starts again in its process waits only a second for the last sync of its old store.
-const STALL: &[&str] = &["in this very process"];
 const DAMAGE: &[&str] = &[
     "damaged",
+    "checksum",
     "Input/output error",
     "cannot be read",
     "set back",
     "holds no store",
-    "written in format",
     "being replaced",
 ];
 
@@ -62,9 +60,8 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     }
     let (has_failed, was_full) =
         (counts.failures > unit.at_start.failures, counts.refusals > unit.at_start.refusals);
-    let was = |during| scene.book().lasting.get(&during) >= Some(&unit.started);
     // A store also asks how much room there is.
-    let (was_full, was_stalled) = (was_full || was(During::FullDisk), was(During::StalledDisk));
+    let was_full = was_full || scene.book().lasting.get(&During::FullDisk) >= Some(&unit.started);
     let failed_group =
         scene.cluster.look(id, |node| node.groups().list().into_iter().find(|info| info.role == "failed"));
     let cause = match failed_group {
@@ -74,12 +71,7 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
         scene.tell(format_args!("node {id}: {cause}"));
-        let reasons = [
-            (has_failed, FAILURE),
-            (was_full, NO_ROOM),
-            (was_stalled, STALL),
-            (scene.is_damaged(id), DAMAGE),
-        ];
+        let reasons = [(has_failed, FAILURE), (was_full, NO_ROOM), (scene.is_damaged(id), DAMAGE)];
         if !reasons.iter().any(|(is_so, words)| *is_so && words.iter().any(|word| cause.contains(word))) {
             scene.fail(format!("node {id} stops for a reason that no fault has caused: {cause}"));
         }

@@ -173,3 +173,24 @@ async fn a_founder_that_has_lost_its_whole_log_asks_to_be_replaced() {
     let status = cluster.look(3, |node| node.status()).unwrap();
     assert!(status.waiting_for.concat().contains("member replace 3"), "{status:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_replaced_waits_until_its_old_store_is_closed() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.on(1, async |node| node.raft_node().remove_member(3).await).await.unwrap().unwrap();
+    let (address, old) = (cluster.address(3).to_string(), cluster.look(3, |node| node.status().store_id));
+    cluster.on(3, async |node| node.raft().trigger().snapshot().await).await.unwrap().unwrap();
+    sleep(SECOND).await;
+    // It keeps the store open, as a thread does that waits for the disk.
+    let reader = cluster.on(3, async |node| {
+        let snapshot = node.raft().current_snapshot().await.unwrap().unwrap();
+        drop(node);
+        sleep(5 * SECOND).await;
+        drop(snapshot);
+    });
+    let replace = async move |node: Node<Ledger>| node.raft_node().replace_member(3, Some(&address)).await;
+    let (read, _) = futures::join!(reader, cluster.on(1, replace));
+    read.unwrap();
+    sleep(3 * SECOND).await;
+    assert_ne!(cluster.look(3, |node| node.status().store_id).unwrap(), old.unwrap());
+}
