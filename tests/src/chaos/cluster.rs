@@ -407,6 +407,8 @@ impl Cluster {
     pub(super) fn unexpected_errors(&self, id: u64) -> Vec<String> {
         let (log, node) = (self.log(id), self.node(id));
         let mut lines = verdict::log_defects(&log, &node.expected_words);
+        // No fault that a node survives with its files explains this.
+        lines.extend(verdict::errors_with(&log, &["a log of the group and no record of it"]));
         lines.retain(|line| !node.excused_lines.contains(line));
         lines
     }
