@@ -23,10 +23,10 @@ pub(crate) async fn perhaps_during(
     cut_off_one_in: u32,
     task: impl Future<Output = ()>,
 ) {
-    if scene.chance.one_in(4) {
+    if scene.spares(4) {
         return task.await;
     }
-    if !scene.chance.one_in(3) {
+    if !scene.spares(3) {
         scene.let_rest().await;
     }
     let holders = scene.holders(group);
@@ -48,7 +48,7 @@ pub(crate) async fn perhaps_during(
     }
     sleep(scene.millis(0, 7_000)).await;
     task.await;
-    if !matches!(absence, Absence::CutOff(_)) && !scene.chance.one_in(4) {
+    if !matches!(absence, Absence::CutOff(_)) && !scene.spares(4) {
         service::lose_a_node(scene).await;
     }
     scene.book().is_quiet = false;

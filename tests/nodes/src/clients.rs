@@ -78,7 +78,7 @@ pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
     let mut user =
         User { scene: scene.clone(), id, client, sessions: BTreeMap::new(), seen: BTreeMap::new() };
     loop {
-        sleep(scene.millis(1, 250)).await;
+        sleep(scene.millis(1, if scene.settings.is_sparse { 3_000 } else { 250 })).await;
         let period = scene.now().as_secs() / PERIOD.as_secs();
         let is_quiet = scene.book().is_quiet;
         let is_busy = |group: &u64| {

@@ -39,7 +39,9 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
     if scene.book().twin == Some((group, id)) {
         twin::destroy(scene).await;
     }
-    let others = scene.holders(group).into_iter().filter(|other| *other != id);
+    // The request would wake a leader that is cut off, which then notices that it was replaced.
+    let is_named = |other: &u64| *other != id && (!scene.is_away(*other) || scene.chance.one_in(4));
+    let others = scene.holders(group).into_iter().filter(is_named);
     let addresses: Vec<_> = others.map(|other| scene.cluster.address(other).to_string()).collect();
     let attempt = || {
         let addresses = addresses.clone();
@@ -196,10 +198,11 @@ pub(crate) async fn without_strays(scene: &Scene, id: u64) {
 
 /// Destroys `group`, or many groups that are created for it.
 pub(crate) async fn destroy(scene: &Scene, group: u64) {
-    let doomed = if scene.chance.one_in(3) {
+    let doomed = if scene.spares(3) {
         vec![group]
     } else {
-        create(scene, 8 + scene.below(28), scene.members().len().min(4)).await
+        let fewest = if scene.settings.is_sparse { 40 } else { 8 };
+        create(scene, fewest + scene.below(28), scene.members().len().min(4)).await
     };
     let destroying = async {
         join_all(doomed.iter().map(|group| destroy_one(scene, *group))).await;

@@ -41,6 +41,11 @@ impl Task {
         !matches!(self, Self::Damage | Self::Examine | Self::LoseNode | Self::ReplaceMachine)
     }
 
+    /// Whether a node may miss all of it.
+    pub(crate) fn has_absence(self) -> bool {
+        matches!(self, Self::ReplaceMachine | Self::MoveReplica | Self::MoveGroup | Self::DestroyGroup)
+    }
+
     /// How often it is drawn, beside the others.
     pub(crate) fn weight(self) -> usize {
         match self {

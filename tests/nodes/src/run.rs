@@ -115,6 +115,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     for number in (1..).step_by(2) {
         let pause = plan.random_range(0..calm_ms);
         let step = *scene.settings.steps.choose(&mut plan).expect("there are steps");
+        let is_due = !scene.settings.is_sparse || plan.random_ratio(1, 8);
         let next = scene.settings.tasks.choose(&mut plan);
         let operating = async {
             if let Some(running) = &mut task {
@@ -127,7 +128,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         if scene.cluster.world().steps() >= steps {
             break;
         }
-        if options.faults.has(number) && !scene.book().is_calm {
+        if is_due && options.faults.has(number) && !scene.book().is_calm {
             let running = match step {
                 Step::Fault(fault) => scene.begin(faults::cause(scene.clone(), number, fault)),
                 Step::Tool(tool) => scene.begin(tools::call(scene.clone(), number, tool)),

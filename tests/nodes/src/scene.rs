@@ -163,12 +163,12 @@ impl Scene {
         let programs: Vec<_> = members.iter().map(|id| self.program(*id)).collect();
         let transfers = self.sends_snapshot();
         let mut book = self.book();
-        let idle = book.groups.get(&group).map(|group| (now - group.last_used).as_millis() as u64);
+        let idle = book.groups.get(&group).map(|group| now - group.last_used);
         let conditions = [
             (During::Anything, true),
             (During::Groups, book.groups.len() > 1),
             (During::Transfer, transfers),
-            (During::Rest, self.settings.config.rest_ms.is_some_and(|rest| idle > Some(rest))),
+            (During::Rest, self.settings.rests_after(group).is_some_and(|after| idle > Some(after))),
             (During::Damage, !book.damaged.is_empty()),
             (During::Absence, book.away.is_some()),
             (During::Token, self.settings.credentials.access == Access::Token),
@@ -239,10 +239,10 @@ impl Scene {
 
     /// If groups rest in this run: lets the clients pause, and waits until the groups rest.
     pub(crate) async fn let_rest(&self) {
-        if let Some(rest) = self.settings.config.rest_ms {
+        if let Some(after) = self.groups().last().and_then(|group| self.settings.rests_after(*group)) {
             self.tell("the clients pause");
             self.book().is_quiet = true;
-            sleep(Duration::from_millis(rest) + SECOND).await;
+            sleep(after + SECOND).await;
         }
     }
 
@@ -296,6 +296,11 @@ impl Scene {
     pub(crate) fn pick<T>(&self, among: impl IntoIterator<Item = T>) -> Option<T> {
         let among: Vec<_> = among.into_iter().collect();
         self.chance.draw(|rng| among.into_iter().choose(rng))
+    }
+
+    /// Whether a complication is left out, which it is once in `times`. A sparse run has time for all.
+    pub(crate) fn spares(&self, times: u32) -> bool {
+        !self.settings.is_sparse && self.chance.one_in(times)
     }
 
     pub(crate) fn below(&self, end: u64) -> u64 {

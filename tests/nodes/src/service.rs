@@ -26,11 +26,13 @@ pub(crate) async fn lose_a_node(scene: &Scene) {
         sleep(SECOND / 2).await;
     }
     all_serve(scene).await;
-    if !scene.chance.one_in(4) {
+    if !scene.spares(4) {
         scene.let_rest().await;
     }
     let present = scene.present(0);
-    let leads = scene.pick(scene.groups()).and_then(|group| leader(scene, group));
+    let can_spare_one = |group: &u64| 2 * (scene.present(*group).len() - 1) > scene.holders(*group).len();
+    let leads =
+        scene.pick(scene.groups().into_iter().filter(can_spare_one)).and_then(|group| leader(scene, group));
     let id = leads.filter(|id| present.contains(id)).unwrap_or_else(|| scene.any_present(0));
     let how = if scene.chance.one_in(3) { Stop::Kill } else { Stop::PowerFailure };
     let stopped = Stopped::by(scene, id, how).await;

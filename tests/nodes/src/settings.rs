@@ -6,6 +6,7 @@ use openraft_adapters::simulation::Conditions;
 use openraft_node::{ClusterVersion, Config};
 use rand::Rng;
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
 
 use crate::access::{Access, Credentials};
 use crate::faults::Fault;
@@ -36,6 +37,9 @@ pub(crate) struct Settings {
     /// How many groups there are at first, besides the group 0.
     pub(crate) groups: u64,
     pub(crate) clients: u64,
+    /// Clients and faults use up most steps, and keep groups from resting. A sparse run has few of both, and an
+    /// operator who does one kind of task again and again, each time while a node is away.
+    pub(crate) is_sparse: bool,
     /// One write in this many has a large ballast.
     pub(crate) heavy_one_in: u32,
     /// How long it takes to apply one write.
@@ -77,8 +81,8 @@ impl Settings {
             purge_pin_bytes: if rng.random() { rng.random_range(0..20_000) } else { 1 << 30 },
             purge_pin_absence_ms: rng.random_range(500..5_000),
             max_apply_bytes: if rng.random() { rng.random_range(1..3_000) } else { 1 << 20 },
-            // Without it, the group 0 never rests and the others after minutes.
-            rest_ms: rng.random_bool(0.7).then(|| rng.random_range(1_500..6_000)),
+            // Without it, the group 0 never rests and the others for minutes.
+            rest_ms: rng.random_bool(0.4).then(|| rng.random_range(1_500..6_000)),
             ..Config::default()
         };
         let groups = if rng.random_bool(0.7) { rng.random_range(1..=3) } else { 0 };
@@ -91,13 +95,24 @@ impl Settings {
         let mut steps: Vec<_> = faults.map(Step::Fault).filter(|_| rng.random_bool(share)).collect();
         steps.extend(Tool::ALL.into_iter().map(Step::Tool).filter(|_| rng.random_bool(0.5)));
         let possible = Task::ALL.into_iter().filter(|task| groups > 0 || !task.needs_groups());
-        let tasks =
+        let mut tasks: Vec<_> =
             possible.filter(|_| rng.random_bool(0.5)).flat_map(|task| vec![task; task.weight()]).collect();
+        let is_sparse = groups > 0 && config.rest_ms.is_none() && rng.random_bool(0.4);
+        if is_sparse {
+            tasks = Task::ALL.into_iter().filter(|task| task.has_absence()).collect();
+            tasks = vec![*tasks.choose_weighted(rng, |task| task.weight()).expect("there are such tasks")];
+        }
         steps.push(Step::Fault(Fault::PowerFailure));
+        let nodes = match groups {
+            _ if is_sparse => [4, 5, 5, 5],
+            0 => [3, 3, 3, 5],
+            _ => [3, 4, 5, 5],
+        };
         Self {
-            nodes: if groups > 0 { [3, 4, 5, 5] } else { [3, 3, 3, 5] }[rng.random_range(0..4)],
+            nodes: nodes[rng.random_range(0..4)],
             groups,
             clients: rng.random_range(2..6),
+            is_sparse,
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
             ending: [Ending::Order, Ending::Blackout, Ending::Blackout, Ending::Recovery]
                 [rng.random_range(0..4)],
@@ -115,6 +130,12 @@ impl Settings {
             steps,
             tasks,
         }
+    }
+
+    /// How long `group` is idle before it rests, if it does.
+    pub(crate) fn rests_after(&self, group: u64) -> Option<Duration> {
+        (group > 0 || self.config.rest_ms.is_some())
+            .then(|| Duration::from_millis(3 * self.config.election_timeout_max_ms))
     }
 
     /// The configuration for one start of a node. Nodes take their snapshots at different entries.
