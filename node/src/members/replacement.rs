@@ -117,7 +117,9 @@ fn old_replicas(census: &Census, id: u64, takes_part: bool) -> Result<Vec<OldRep
     let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
     for group in census.groups().iter().filter(|group| group.has_member(id)) {
         let store_id = named_store(group, id);
-        let still_has = group.replicas.get(&id).is_some_and(|held| match (held.store_id, store_id) {
+        // The group goes on, so what the node has destroyed was a twin.
+        let held = group.replicas.get(&id).filter(|held| held.info.role != "destroyed");
+        let still_has = held.is_some_and(|held| match (held.store_id, store_id) {
             (Some(held), Some(named)) => held == named,
             _ => true,
         });
@@ -334,6 +336,16 @@ mod tests {
         ] {
             assert_eq!(plan(&census, 3), Ok(expected), "{census:?}");
         }
+    }
+
+    #[test]
+    fn a_destroyed_twin_on_a_node_that_is_back_does_not_pass_for_its_old_replica() {
+        let census = sound().changed(3, |node| {
+            node.groups = vec![Default::default()];
+            (node.groups[0].info.group, node.groups[0].info.role) = (7, "destroyed".to_owned());
+        });
+        let old = OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) };
+        assert_eq!(plan(&census, 3).unwrap().replicas, [old]);
     }
 
     #[test]
