@@ -38,6 +38,7 @@ async fn a_start_that_waits_for_a_snapshot_is_live_and_not_ready_and_says_why() 
         let status = get(path).await.json();
         assert_eq!((&status["id"], &status["role"]), (&1.into(), &"starting".into()));
         assert!(status["waiting_for"][0].as_str().unwrap().starts_with("for the snapshot"), "{status}");
+        assert!(!status.to_string().contains("member replace"), "{status}");
     }
     for path in ["/node/v1/ready", "/data/status"] {
         let refused = get(path).await;

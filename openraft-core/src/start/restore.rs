@@ -71,8 +71,13 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             )
             .into());
         }
+        // The advice of this error is to replace the node, which is needless while a member may repair it.
+        let reason = match &cause {
+            StartError::Gap { .. } => "the snapshot is damaged or missing".to_owned(),
+            cause => cause.to_string(),
+        };
         if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
-            waiting.send_replace(cause.to_string());
+            waiting.send_replace(reason.clone());
         }
         let described = state_machine.current_snapshot().await.ok().flatten();
         let described = described.map(|snapshot| snapshot.meta);
@@ -120,10 +125,10 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             }
             if refusals.len() < others.len() {
                 if matches!(self.ask, Ask::Once) {
-                    return Err(StartError::NoSnapshotYet { cause: cause.to_string() });
+                    return Err(StartError::NoSnapshotYet { cause: reason });
                 }
                 tracing::error!(
-                    id = %self.me.node_id, error = %cause,
+                    id = %self.me.node_id, error = %reason,
                     "this node cannot restore its state: its snapshot is damaged or missing, and no other member has sent one yet. They \
                      are asked again. If all members have lost theirs, restore a backup"
                 );
