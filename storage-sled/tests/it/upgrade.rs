@@ -1,7 +1,6 @@
 //! Directories whose logs and snapshots are in sled, as release 0.1.0 keeps them: the upgrade, the way back,
 //! and what a crash leaves of both.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
