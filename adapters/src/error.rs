@@ -54,6 +54,17 @@ pub enum Fatal {
          of the cluster (--token-file)"
     )]
     NoToken,
+    /// The cluster may have commands that this program does not know.
+    #[error(
+        "the cluster has the version {cluster} of the application, and this program knows versions up to {known}: run the newer \
+         program"
+    )]
+    NewerApp {
+        /// The version of the application in the cluster.
+        cluster: u16,
+        /// The newest one that this program knows.
+        known: u16,
+    },
 }
 
 /// Without the name of its Rust type, which says nothing to an operator.

@@ -5,10 +5,12 @@
 //! waits for the last one. So a state machine needs to keep only the last number and the last reply of each
 //! session.
 
+mod rows;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fmt;
 use std::io::{self, Read};
 use std::time::Duration;
@@ -73,6 +75,8 @@ pub struct ClientSessions<C: RaftTypeConfig> {
     replies_from: u64,
     limits: Limits,
     replies: ReplyCodec<C::R>,
+    /// The sessions whose rows are out of date. `None` unless the sessions are stored in rows.
+    changed: Option<BTreeSet<u128>>,
 }
 
 #[derive(Clone, Copy)]
@@ -118,7 +122,8 @@ struct Stored<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Clone for ClientSessions<C> {
     fn clone(&self) -> Self {
-        Self { by_use: self.by_use.clone(), by_client: self.by_client.clone(), ..*self }
+        let changed = self.changed.clone();
+        Self { by_use: self.by_use.clone(), by_client: self.by_client.clone(), changed, ..*self }
     }
 }
 
@@ -163,6 +168,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             replies_from: 0,
             limits: Limits { sessions: MAX_SESSIONS, reply_bytes: MAX_KEPT_REPLY_BYTES },
             replies,
+            changed: None,
         }
     }
 
@@ -183,11 +189,25 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         entry: &Entry<C>,
         execute: impl FnOnce(&C::D) -> C::R,
     ) -> Option<SessionResult<C>> {
-        match (&entry.payload, entry.session.as_deref()) {
-            (EntryPayload::Normal(proposal), None) => Some(Ok((entry.log_id, execute(proposal)))),
-            (EntryPayload::Normal(proposal), Some(session)) => {
-                Some(self.once(entry.log_id, session, || execute(proposal)))
-            }
+        let Ok(result) = self.try_apply(entry, |proposal| Ok::<_, Infallible>(execute(proposal)));
+        result
+    }
+
+    /// Like [`apply`](Self::apply), if `execute` can fail.
+    ///
+    /// # Errors
+    /// That of `execute`. The sessions are unchanged then.
+    pub fn try_apply<E>(
+        &mut self,
+        entry: &Entry<C>,
+        execute: impl FnOnce(&C::D) -> Result<C::R, E>,
+    ) -> Result<Option<SessionResult<C>>, E> {
+        Ok(match (&entry.payload, entry.session.as_deref()) {
+            (EntryPayload::Normal(proposal), None) => Some(Ok((entry.log_id, execute(proposal)?))),
+            (EntryPayload::Normal(proposal), Some(write)) => Some(match self.earlier_result(write) {
+                Some(result) => result,
+                None => Ok((entry.log_id, self.note_write(entry.log_id, write, execute(proposal)?))),
+            }),
             (EntryPayload::Blank, Some(&ClientSession { client_id: ClientSession::TIME, sequence })) => {
                 self.pass(sequence);
                 None
@@ -197,25 +217,26 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
                 None
             }
             _ => None,
-        }
+        })
     }
 
-    fn once(
-        &mut self,
-        log_id: LogIdOf<C>,
-        write: &ClientSession,
-        execute: impl FnOnce() -> C::R,
-    ) -> SessionResult<C> {
-        let key = *self.by_client.get(&write.client_id).ok_or(SessionError::Expired)?;
-        let last = &self.by_use[&key];
+    /// The result of `write`, unless it must be executed.
+    fn earlier_result(&self, write: &ClientSession) -> Option<SessionResult<C>> {
+        let Some(key) = self.by_client.get(&write.client_id) else { return Some(Err(SessionError::Expired)) };
+        let last = &self.by_use[key];
         if write.sequence < last.sequence.max(1) {
-            return Err(SessionError::Superseded);
+            return Some(Err(SessionError::Superseded));
         }
         if write.sequence == last.sequence {
             let reply = last.reply.as_deref().and_then(self.replies.decode);
-            return reply.map(|reply| (last.log_id, reply)).ok_or(SessionError::ReplyDropped);
+            return Some(reply.map(|reply| (last.log_id, reply)).ok_or(SessionError::ReplyDropped));
         }
-        let reply = execute();
+        None
+    }
+
+    /// Keeps the reply to a write that was executed, and returns it.
+    fn note_write(&mut self, log_id: LogIdOf<C>, write: &ClientSession, reply: C::R) -> C::R {
+        let key = self.by_client[&write.client_id];
         self.forget(key);
         let kept = (self.replies.encode)(&reply).filter(|kept| kept.len() <= self.limits.reply_bytes);
         self.reply_bytes += kept.as_ref().map_or(0, Bytes::len);
@@ -227,7 +248,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             reply: kept,
         });
         self.drop_old_replies();
-        Ok((log_id, reply))
+        reply
     }
 
     fn open(&mut self, log_id: LogIdOf<C>, client_id: u128) {
@@ -255,12 +276,18 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     fn insert(&mut self, session: Session<C>) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(session.client_id);
+        }
         self.by_client.insert(session.client_id, session.log_id.index);
         self.by_use.insert(session.log_id.index, session);
     }
 
     fn forget(&mut self, key: u64) {
         if let Some(session) = self.by_use.remove(&key) {
+            if let Some(changed) = &mut self.changed {
+                changed.insert(session.client_id);
+            }
             self.by_client.remove(&session.client_id);
             self.reply_bytes -= session.reply.map_or(0, |reply| reply.len());
         }
@@ -272,6 +299,9 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         for (key, session) in self.by_use.range_mut(self.replies_from..) {
             if dropped >= excess {
                 break;
+            }
+            if let (Some(changed), Some(_)) = (&mut self.changed, &session.reply) {
+                changed.insert(session.client_id);
             }
             dropped += session.reply.take().map_or(0, |reply| reply.len());
             self.replies_from = key + 1;
@@ -315,6 +345,10 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
                 io::Error::other(format!("the client sessions cannot be decoded: {cause}"))
             })?;
         }
+        self.replace(stored)
+    }
+
+    fn replace(&mut self, stored: Stored<C>) -> io::Result<()> {
         let mut read = Self { limits: self.limits, time_ms: stored.time_ms, ..Self::with(self.replies) };
         let count = stored.sessions.len();
         for session in stored.sessions {

@@ -23,6 +23,8 @@ pub const MEMBERS_PATH: &str = "/node/v1/members/";
 pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
 /// Raises the version of the cluster.
 pub const RAISE_VERSION_PATH: &str = "/node/v1/raise-version";
+/// Raises the version of the application.
+pub const RAISE_APP_VERSION_PATH: &str = "/node/v1/raise-app-version";
 /// `POST` makes the nodes demand the token from each other, and `DELETE` takes that back.
 pub const REQUIRE_TOKEN_PATH: &str = "/node/v1/require-token";
 /// Builds a snapshot.
@@ -31,7 +33,7 @@ pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
 pub const BACKUP_PATH: &str = "/node/v1/backup";
 /// The same, but the node does not ask the leader first, so the state may be old.
 pub const STALE_BACKUP_PATH: &str = "/node/v1/backup?stale=true";
-/// The application: this path, then `session`, `write` or `read`.
+/// The application: this path, then `session`, `write`, `read` or `applied`.
 pub const APP_PATH: &str = "/node/v1/app/";
 
 /// The type of a body in postcard. Any other body is JSON.

@@ -25,6 +25,12 @@ use crate::values;
 ///
 /// Snapshots are written and read with serde. To change this, implement [`snapshot`](App::snapshot) and
 /// [`restore`](App::restore).
+///
+/// If the state does not fit into memory, keep it in a database, and implement `openraft_node::DiskApp` instead:
+/// see `docs/state-on-disk.md`.
+#[diagnostic::on_unimplemented(
+    note = "for a state in a database, implement `DiskApp` and use `Node::builder_on_disk`"
+)]
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Changes the state. Commands are sent to every node and kept in its log, encoded with postcard. When
     /// you change this type, old commands must still decode: add new variants at the end of an enum.

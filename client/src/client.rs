@@ -14,11 +14,11 @@ use openraft_network_http::{Dialer, Tls};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::{APP_PATH, Code, Effect, ErrorBody, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use crate::api::{Code, Effect, ErrorBody, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
 use crate::attempts::{self, Attempts, Next, Sent};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
-use crate::sessions::{SessionInUse, Sessions};
-use crate::targets::Targets;
+use crate::routes::{Route, Routes};
+use crate::sessions::SessionInUse;
 use crate::{Consistency, Protocol, ReadError, Token, WriteError, values};
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
@@ -62,8 +62,9 @@ pub struct Client<A: Protocol> {
     connect: Arc<dyn Connect>,
     token: Option<Token>,
     within: Duration,
-    targets: Arc<Targets>,
-    sessions: Arc<Sessions>,
+    /// The group that this client asks.
+    route: Arc<Route>,
+    routes: Arc<Routes>,
     requires_sessions: bool,
     /// An address begins with `https://`, and the connections would be in plain text.
     lacks_tls: bool,
@@ -77,8 +78,8 @@ impl<A: Protocol> Clone for Client<A> {
             connect: self.connect.clone(),
             token: self.token.clone(),
             within: self.within,
-            targets: self.targets.clone(),
-            sessions: self.sessions.clone(),
+            route: self.route.clone(),
+            routes: self.routes.clone(),
             requires_sessions: self.requires_sessions,
             lacks_tls: self.lacks_tls,
             app: PhantomData,
@@ -88,7 +89,7 @@ impl<A: Protocol> Clone for Client<A> {
 
 impl<A: Protocol> fmt::Debug for Client<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("addresses", &self.targets.addresses()).finish_non_exhaustive()
+        f.debug_struct("Client").field("addresses", &self.route.targets.addresses()).finish_non_exhaustive()
     }
 }
 
@@ -101,15 +102,15 @@ impl<A: Protocol> Client<A> {
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
         let given: Vec<String> = addresses.into_iter().map(Into::into).collect();
+        let routes =
+            Arc::new(Routes::new(given.iter().map(|given| host_and_port(given).to_owned()).collect()));
         Self {
             exchange: Exchange::new(env_of_caller(), dialer.clone(), Connections::Shared),
             connect: dialer,
-            targets: Arc::new(Targets::new(
-                given.iter().map(|given| host_and_port(given).to_owned()).collect(),
-            )),
+            route: routes.of(0),
+            routes,
             token: None,
             within: WITHIN,
-            sessions: Arc::default(),
             requires_sessions: false,
             lacks_tls: given.iter().any(|given| after_scheme(given, "https://").is_some()),
             app: PhantomData,
@@ -130,8 +131,16 @@ impl<A: Protocol> Client<A> {
     pub fn through(self, env: Env, connect: Arc<dyn Connect>) -> Self {
         let exchange =
             Exchange::new(env, connect.clone(), Connections::Shared).with_token(self.token.clone());
-        let targets = Arc::new(Targets::new(self.targets.addresses().to_vec()));
-        Self { exchange, connect, targets, lacks_tls: false, ..self }
+        let routes = Arc::new(Routes::new(self.route.targets.addresses().to_vec()));
+        Self { exchange, connect, route: routes.of(self.route.group), routes, lacks_tls: false, ..self }
+    }
+
+    /// A client of another group, with the same connections and settings. It asks the nodes in turn until it finds
+    /// one with a replica of the group, so one of its addresses must have one. This is cheap: all clients that come
+    /// from one [`connect`](Self::connect) share the leader and the sessions of each group.
+    #[must_use]
+    pub fn group(&self, group: u64) -> Self {
+        Self { route: self.routes.of(group), ..self.clone() }
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
@@ -207,19 +216,19 @@ impl<A: Protocol> Client<A> {
     async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
         let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
         loop {
-            if let Some(lent) = self.sessions.lend(self.requires_sessions) {
+            if let Some(lent) = self.route.sessions.lend(self.requires_sessions) {
                 return Ok(lent);
             }
             let reason = match self.ask("session", Bytes::new(), end, &mut refusal).await {
                 Ok(id) => match values::decode(&id) {
-                    Ok(id) => return Ok(self.sessions.opened(id)),
+                    Ok(id) => return Ok(self.route.sessions.opened(id)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
                 },
                 Err(ErrorBody { code: Code::NoSessions | Code::UnknownRoute, message, .. }) => {
                     if self.requires_sessions {
                         return Err(WriteError::NoSessions { reason: message });
                     }
-                    self.sessions.note_none(&message);
+                    self.route.sessions.note_none(&message);
                     continue;
                 }
                 // If a session was opened without an answer, it expires.
@@ -248,22 +257,62 @@ impl<A: Protocol> Client<A> {
         let refused = |reason: String| ReadError::Refused { reason };
         let encoded = postcard::to_stdvec(&query)
             .map_err(|error| refused(format!("the query cannot be encoded: {error}")))?;
-        let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
         let path = match consistency {
             Consistency::Linearizable => "read",
             Consistency::Lease => "read?consistency=lease",
             Consistency::Stale => "read?consistency=stale",
         };
-        let mut refusal = None;
+        let answer = self.look(path, encoded.into()).await?;
+        values::decode(&answer).map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))
+    }
+
+    /// Waits until an entry after `index` is applied, and returns the index of the last one that is. A
+    /// linearizable read then sees it. For a watch, keep the events in the state, and read the new ones after each
+    /// call:
+    ///
+    /// ```no_run
+    /// # use openraft_client::{Client, Consistency, Protocol, ReadError};
+    /// # async fn run<A: Protocol<Query = usize, Answer = Vec<String>>>(client: Client<A>) -> Result<(), ReadError> {
+    /// let (mut index, mut seen) = (0, 0);
+    /// loop {
+    ///     index = client.applied_beyond(index).await?;
+    ///     for event in client.read(seen, Consistency::Linearizable).await? {
+    ///         seen += 1;
+    ///         println!("{event}");
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// This may take any time. It goes on with another node if one is cut off or shuts down.
+    ///
+    /// # Errors
+    /// If no node with a leader answers for as long as [a call may take](Self::within).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
+        let path = format!("applied?beyond={index}");
+        loop {
+            let answer = self.look(&path, Bytes::new()).await?;
+            match values::decode(&answer).map_err(|reason| ReadError::Refused { reason })? {
+                applied if applied > index => return Ok(applied),
+                _ => {}
+            }
+        }
+    }
+
+    /// Repeats a request that changes nothing, until a node answers or refuses it.
+    async fn look(&self, path: &str, body: Bytes) -> Result<Bytes, ReadError> {
+        let (end, mut refusal) = (self.env().now() + self.within, None);
         loop {
             let reason = match self.ask(path, body.clone(), end, &mut refusal).await {
-                Ok(answer) => {
-                    return values::decode(&answer)
-                        .map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)));
-                }
+                Ok(answer) => return Ok(answer),
                 Err(error) => match attempts::next(Sent::Read, error.code.effect()) {
                     Next::Again | Next::AgainInDoubt | Next::Later | Next::LaterOrStop => error.message,
-                    Next::Stop | Next::StopInDoubt => return Err(refused(error.message)),
+                    Next::Stop | Next::StopInDoubt => {
+                        return Err(ReadError::Refused { reason: error.message });
+                    }
                 },
             };
             if !attempts::has_time(Sent::Read, self.within, self.pause(end).await) {
@@ -298,11 +347,11 @@ impl<A: Protocol> Client<A> {
             let message = "an address of the client begins with https://: give the client certificates";
             return Err(ErrorBody::new(Code::Unauthorized, message));
         }
-        let Some(target) = self.targets.current() else {
+        let Some(target) = self.route.targets.current() else {
             return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
         };
         let left = end.since(self.env().now());
-        let request = Request::new(Method::POST, format!("{APP_PATH}{path}"))
+        let request = Request::new(Method::POST, self.route.path(path))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
@@ -310,13 +359,13 @@ impl<A: Protocol> Client<A> {
             Ok(answer) => {
                 let leader = answer.headers.get(LEADER_HEADER).and_then(|leader| leader.to_str().ok());
                 if let Some(leader) = leader {
-                    self.targets.leads(leader, self.env().now());
+                    self.route.targets.leads(leader, self.env().now());
                 }
                 if answer.status.is_success() {
                     return Ok(answer.body);
                 }
                 if let Some(error) = refusal(&target, &answer) {
-                    self.targets.failed(&target);
+                    self.route.targets.failed(&target);
                     *refused = Some(format!("{target} answered: {}", error.message));
                     return Err(error);
                 }
@@ -334,15 +383,15 @@ impl<A: Protocol> Client<A> {
             Err(error) => {
                 // If the name service is slow, the time of a call is not enough to wait for one name after
                 // the other.
-                self.targets.addresses().iter().for_each(|address| self.connect.prepare(address));
+                self.route.targets.addresses().iter().for_each(|address| self.connect.prepare(address));
                 (error.effect(), error.to_string())
             }
         };
         let code = if effect == Effect::NotTaken {
-            self.targets.avoid(&target, self.env().now());
+            self.route.targets.avoid(&target, self.env().now());
             Code::NotProposed
         } else {
-            self.targets.failed(&target);
+            self.route.targets.failed(&target);
             Code::OutcomeUnknown
         };
         let earlier = refused.as_ref().map(|earlier| format!("; earlier, {earlier}")).unwrap_or_default();
@@ -400,7 +449,7 @@ mod tests {
     async fn an_address_may_be_a_url_and_one_with_https_is_never_reached_in_plain_text() {
         let client =
             Client::<Nothing>::connect(["127.0.0.1:0", "http://127.0.0.2:0/", "HTTPS://127.0.0.3:0"]);
-        assert_eq!(client.targets.addresses(), ["127.0.0.1:0", "127.0.0.2:0", "127.0.0.3:0"]);
+        assert_eq!(client.route.targets.addresses(), ["127.0.0.1:0", "127.0.0.2:0", "127.0.0.3:0"]);
         let error = client.write(()).await.unwrap_err();
         assert!(
             matches!(&error, WriteError::Refused { reason } if reason.contains("certificates")),

@@ -164,6 +164,12 @@ pub enum ReadError {
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
+    /// This node cannot answer now, for example because it fetches its state. Another one may.
+    #[error("this node cannot answer now: {reason}")]
+    Unavailable {
+        /// Why.
+        reason: String,
+    },
 }
 
 #[cfg(test)]

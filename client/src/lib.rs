@@ -53,6 +53,7 @@ mod attempts;
 mod client;
 mod error;
 pub mod exchange;
+mod routes;
 mod sessions;
 mod targets;
 mod token;

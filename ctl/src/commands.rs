@@ -4,20 +4,22 @@
 //! later is added to its command line here.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
+use openraft_node::StateOpener;
 
 use crate::discard::{self, DiscardOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::options::{HealthOptions, MemberCommand};
+use crate::options::{HealthOptions, MemberCommand, RaiseOptions};
 use crate::replace::{self, ReplaceOptions};
 use crate::require_token::{self, RequireTokenOptions};
-use crate::{Command, Program, members};
+use crate::{Command, Program, doctor, members, orders, recover};
 
 const WHOLE_CLUSTER: &str = "whole_cluster";
+const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
 /// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`,
-/// `member remove --despite-groups` and `health --cluster`.
+/// `member remove --despite-groups`, `raise-version --app` and `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
 
@@ -25,6 +27,7 @@ pub struct Commands(ParsedCommand);
 enum ParsedCommand {
     ClusterHealth(HealthOptions),
     RemoveDespiteGroups(MemberCommand),
+    RaiseAppVersion(RaiseOptions),
     Replace(ReplaceOptions),
     Discard(DiscardOptions),
     RequireToken(RequireTokenOptions),
@@ -42,10 +45,26 @@ impl Commands {
             ParsedCommand::RemoveDespiteGroups(command) => {
                 members::run(command, members::Groups::Ignore).await
             }
+            ParsedCommand::RaiseAppVersion(options) => orders::raise_app_version(options).await,
             ParsedCommand::Replace(options) => replace::replace(options).await,
             ParsedCommand::Discard(options) => discard::discard(options).await,
             ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
             ParsedCommand::Other(command) => command.run(program).await,
+        }
+    }
+
+    /// Like [`run`](Self::run), for a program that keeps its state on disk. With `opener`, `doctor` and `recover`
+    /// read that state too.
+    ///
+    /// # Errors
+    /// Like [`run`](Self::run).
+    pub async fn run_with(self, program: &Program, opener: &StateOpener) -> Result<(), Failure> {
+        match self.0 {
+            ParsedCommand::Other(Command::Doctor(options)) => doctor::examine(options, Some(opener)).await,
+            ParsedCommand::Other(Command::Recover(options)) => {
+                recover::run(program.name, options, Some(opener)).await
+            }
+            other => Self(other).run(program).await,
         }
     }
 
@@ -69,6 +88,13 @@ fn with_additions(program: clap::Command) -> clap::Command {
     let program = change(program, "health", |health| {
         let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
         health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
+    });
+    let program = change(program, "raise-version", |raise| {
+        raise.arg(flag(
+            OF_APP,
+            "app",
+            "Raise the version of the application instead, so that its new commands are accepted",
+        ))
     });
     let discard = DiscardOptions::augment_args(clap::Command::new("discard")).about(discard::ABOUT);
     let program =
@@ -123,6 +149,9 @@ impl FromArgMatches for Commands {
             }
             Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
                 ParsedCommand::RemoveDespiteGroups(command)
+            }
+            Command::RaiseVersion(options) if is_set(&["raise-version"], OF_APP) => {
+                ParsedCommand::RaiseAppVersion(options)
             }
             command => ParsedCommand::Other(command),
         }))

@@ -4,9 +4,9 @@ pub(crate) mod text;
 
 use std::fmt::Write as _;
 
-use openraft_node::{Examination, GroupExamination, LogFault};
+use openraft_node::{Examination, GroupExamination, LogFault, StateOpener};
 
-use self::text::{damage, entry, other_groups};
+use self::text::{damage, entry, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::progress::Progress;
@@ -17,10 +17,15 @@ use crate::recover::for_a_shell;
 /// # Errors
 /// If something is damaged, or a directory cannot be opened.
 pub async fn doctor(options: DoctorOptions) -> Result<(), Failure> {
+    examine(options, None).await
+}
+
+/// The same. With `opener`, it also reads states on disk.
+pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
     let (mut damaged, mut unread) = (Vec::new(), Vec::new());
     for dir in &options.dirs {
         let progress = Progress::begin(format_args!("reading {}", dir.display()));
-        let read = Examination::read(dir).await;
+        let read = Examination::read_with(dir, opener).await;
         drop(progress);
         match read {
             Ok(found) => {
@@ -53,11 +58,15 @@ fn describe(found: &Examination) -> String {
     let mut text = format!("{}: node {id} of the cluster {cluster:?}, store {store_id}\n", dir.display());
     text.extend(found.group(0).map(describe_group));
     text += &other_groups(found);
+    let unexamined = unexamined(found);
+    text += &unexamined;
     if found.is_damaged() {
         text += &damage(found);
         text += &advice(found);
-    } else {
+    } else if unexamined.is_empty() {
         text += "  Every checksum is right.\n";
+    } else {
+        text += "  Every other checksum is right.\n";
     }
     text + "\n"
 }
@@ -105,7 +114,18 @@ fn describe_group(found: &GroupExamination) -> String {
     if let Some(index) = found.largest_index {
         let _ = writeln!(text, "  largest entry   {index}, {} bytes", found.largest_bytes);
     }
-    let _ = writeln!(text, "  snapshot up to  {}, {snapshot_bytes} bytes", entry(found.snapshot));
+    let _ = match &found.state {
+        None => writeln!(text, "  snapshot up to  {}, {snapshot_bytes} bytes", entry(found.snapshot)),
+        Some(state) => {
+            let further = if state.examined { "" } else { " or further" };
+            writeln!(
+                text,
+                "  state on disk   up to {}{further}, {} bytes",
+                entry(found.snapshot),
+                state.bytes
+            )
+        }
+    };
     for member in &found.members {
         let kind = if member.voter { "voter" } else { "learner" };
         let _ = writeln!(text, "  member {:<8} {} ({kind})", member.id, member.address);

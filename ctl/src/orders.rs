@@ -36,6 +36,16 @@ pub async fn raise_version(options: RaiseOptions) -> Result<(), Failure> {
     options.output.show(&answer, format!("ok, the cluster has version {}\n", answer.cluster_version))
 }
 
+/// Raises the version of the application.
+pub(crate) async fn raise_app_version(options: RaiseOptions) -> Result<(), Failure> {
+    let call = Call::new(Method::POST, path_to(openraft_node::api::RAISE_APP_VERSION_PATH, options.to));
+    let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
+    let answered =
+        answered.map_err(|error| error.of_an_earlier_release("raise the version of the application"))?;
+    let answer: serde_json::Value = answered.json("the version is raised")?;
+    options.output.show(&answer, format!("ok, the application has version {}\n", answer["app_version"]))
+}
+
 /// Tells every endpoint to take a snapshot.
 pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;

@@ -6,11 +6,11 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 
-use openraft_node::{Comparison, Recovery, RecoveryError, Survivor};
+use openraft_node::{Comparison, Recovery, RecoveryError, StateOpener, Survivor};
 use serde_json::json;
 
 use self::advice::{Command, advice};
-use crate::doctor::text::{damage, entry, list, other_groups};
+use crate::doctor::text::{damage, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
@@ -25,9 +25,18 @@ const OWN_SNAPSHOTS: &str = "\
 
 /// Shows the directories, or makes a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
+    run(program, options, None).await
+}
+
+/// The same. With `opener`, it also reads states on disk.
+pub(crate) async fn run(
+    program: &str,
+    options: RecoverOptions,
+    opener: Option<&StateOpener>,
+) -> Result<(), Failure> {
     match (options.new_cluster, &options.dirs[..]) {
-        (false, _) => look(program, &options).await,
-        (true, [dir]) => make_new_cluster(dir, &options).await,
+        (false, _) => look(program, &options, opener).await,
+        (true, [dir]) => make_new_cluster(dir, &options, opener).await,
         (true, _) => Err(Failure::Usage(
             "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it"
                 .to_owned(),
@@ -35,9 +44,13 @@ pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failu
     }
 }
 
-async fn open(dir: &Path, options: &RecoverOptions) -> Result<Survivor, Failure> {
+async fn open(
+    dir: &Path,
+    options: &RecoverOptions,
+    opener: Option<&StateOpener>,
+) -> Result<Survivor, Failure> {
     let _progress = Progress::begin(format_args!("reading {}", dir.display()));
-    let survivor = Survivor::open(dir).await.map_err(failure)?;
+    let survivor = Survivor::open_with(dir, opener).await.map_err(failure)?;
     Ok(if options.own_snapshots == Some(true) { survivor.with_own_snapshots() } else { survivor })
 }
 
@@ -47,10 +60,10 @@ fn failure(error: RecoveryError) -> Failure {
 
 /// Reads all directories before it prints anything. If one cannot be opened, there is no advice, because that
 /// one may have the most data.
-async fn look(program: &str, options: &RecoverOptions) -> Result<(), Failure> {
+async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {
-        survivors.push(open(dir, options).await?);
+        survivors.push(open(dir, options, opener).await?);
     }
     let compared = Comparison::of(&survivors);
     let (mut said, mut running) = (Vec::new(), false);
@@ -103,6 +116,7 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
         let _ = writeln!(text, "  member {:<8} {} ({kind}{own})", member.id, member.address);
     }
     text += &other_groups(&survivor.examination);
+    text += &unexamined(&survivor.examination);
     text += &damage(&survivor.examination);
     if survivor.unfinished {
         text += "  A recovery was begun here and not finished.\n";
@@ -113,10 +127,14 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     text + "\n"
 }
 
-async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Failure> {
-    let (survivor, mut sources) = (open(dir, options).await?, Vec::new());
+async fn make_new_cluster(
+    dir: &Path,
+    options: &RecoverOptions,
+    opener: Option<&StateOpener>,
+) -> Result<(), Failure> {
+    let (survivor, mut sources) = (open(dir, options, opener).await?, Vec::new());
     for source in &options.fill_from {
-        sources.push(open(source, options).await?);
+        sources.push(open(source, options, opener).await?);
     }
     let assumed =
         options.own_snapshots.is_none() && sources.is_empty() && has_purged_without_snapshots(&survivor);
@@ -156,7 +174,9 @@ async fn make_new_cluster(dir: &Path, options: &RecoverOptions) -> Result<(), Fa
 fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
     let groups = &survivor.examination.groups;
     groups.iter().any(|group| group.purged.is_some())
-        && groups.iter().all(|group| group.snapshot.is_none() && !group.snapshot_is_damaged)
+        && groups
+            .iter()
+            .all(|group| group.snapshot.is_none() && !group.snapshot_is_damaged && group.state.is_none())
 }
 
 /// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.

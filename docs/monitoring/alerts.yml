@@ -103,6 +103,20 @@ groups:
           severity: warning
         annotations:
           summary: "the snapshots of {{ $labels.instance }} fail again and again"
+      - alert: RaftStateLarge
+        expr: raft_state_largest_bytes / (raft_state_limit_bytes > 0) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a state on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its limit"
+      - alert: RaftStateLost
+        expr: raft_states_lost > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} wait for the state of another member"
       - alert: RaftDiskLow
         expr: raft_disk_free_bytes < raft_disk_needed_bytes + 256 * 1024 * 1024
         for: 5m

@@ -84,6 +84,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftSnapshotsFail", job="failing"}', value: 1 }
 
+  - name: a state near its limit and one that stays lost are warnings
+    interval: 1m
+    input_series:
+      - { series: 'raft_state_largest_bytes{job="large"}', values: 80+0x10 }
+      - { series: 'raft_state_limit_bytes{job="large"}', values: 100+0x10 }
+      - { series: 'raft_state_largest_bytes{job="unlimited"}', values: 80+0x10 }
+      - { series: 'raft_state_limit_bytes{job="unlimited"}', values: 0+0x10 }
+      - { series: 'raft_states_lost{job="lost"}', values: 1+0x10 }
+      - { series: 'raft_states_lost{job="fetched"}', values: 1+0x7 0 0 0 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RaftStateLarge", job="large"}', value: 1 }
+          - { labels: '{alertname="RaftStateLost", job="lost"}', value: 1 }
+
   - name: a replica that has failed is a warning, also if its group has a leader
     interval: 1m
     input_series:

@@ -23,6 +23,10 @@ impl ClusterVersion {
     pub const SESSIONS: Self = Self(6);
     /// A membership can state that nodes demand the token from each other.
     pub const TOKEN: Self = Self(7);
+    /// A snapshot can be sent before its length is known.
+    pub const STREAMS: Self = Self(8);
+    /// A membership can state the version of the application. This came together with the one before.
+    pub const APP_VERSION: Self = Self::STREAMS;
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -30,7 +34,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::TOKEN;
+    pub const NEWEST: Self = Self::STREAMS;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

@@ -97,8 +97,21 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
     /// The same members, with another version of the cluster.
     pub fn with_version(mut self, version: ClusterVersion) -> Self {
         Arc::make_mut(&mut self.0).voters.version = version;
-        let required = self.requires_token();
-        self.with_token_required(required)
+        let (required, app_version) = (self.requires_token(), self.app_version());
+        self.with_token_required(required).with_app_version(app_version)
+    }
+
+    /// The version of the application that all members know.
+    pub fn app_version(&self) -> u16 {
+        self.0.voters.app_version
+    }
+
+    /// The same members, with this version of the application. Without voters, or in a version of the cluster
+    /// before [`ClusterVersion::APP_VERSION`], it is 0.
+    pub fn with_app_version(mut self, app_version: u16) -> Self {
+        let can_state_it = self.version() >= ClusterVersion::APP_VERSION && !self.is_empty();
+        Arc::make_mut(&mut self.0).voters.app_version = if can_state_it { app_version } else { 0 };
+        self
     }
 
     /// The same members, which demand the token from each other or do not. Without voters, or in a version
@@ -109,10 +122,11 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self
     }
 
-    /// The same members, with all that `other` states of the cluster: its version, and whether the token is
-    /// required.
+    /// The same members, with all that `other` states of the cluster: its version, that of the application,
+    /// and whether the token is required.
     pub fn with_settings_of(self, other: &Self) -> Self {
-        self.with_version(other.version()).with_token_required(other.requires_token())
+        let stated = self.with_version(other.version()).with_token_required(other.requires_token());
+        stated.with_app_version(other.app_version())
     }
 
     /// A membership that may break the rules, as a faulty peer could send it.

@@ -10,7 +10,8 @@
 //! for an unfinished change to no voters, and a leader would finish this change.
 //!
 //! From [`ClusterVersion::TOKEN`] on, an empty set before the real ones states that the token is required.
-//! Release 0.2.0 can still decode such a membership, and refuses it for its version.
+//! Release 0.2.0 can still decode such a membership, and refuses it for its version. From
+//! [`ClusterVersion::APP_VERSION`] on, two more stand there for each version of the application.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -26,11 +27,13 @@ pub(crate) struct VoterSets<NID: Ord> {
     pub(crate) version: ClusterVersion,
     /// Set only from [`ClusterVersion::TOKEN`] on, and only if there are sets.
     pub(crate) requires_token: bool,
+    /// More than 0 only from [`ClusterVersion::APP_VERSION`] on, and only if there are sets.
+    pub(crate) app_version: u16,
 }
 
 impl<NID: Ord> From<Vec<BTreeSet<NID>>> for VoterSets<NID> {
     fn from(sets: Vec<BTreeSet<NID>>) -> Self {
-        Self { sets, version: ClusterVersion::FIRST, requires_token: false }
+        Self { sets, version: ClusterVersion::FIRST, requires_token: false, app_version: 0 }
     }
 }
 
@@ -38,9 +41,10 @@ impl<NID: Ord + Serialize> Serialize for VoterSets<NID> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let above = usize::from(self.version.0.saturating_sub(ClusterVersion::FIRST.0));
         let empty = BTreeSet::new();
-        let before = self.requires_token.then_some(&empty);
+        let before =
+            iter::repeat_n(&empty, 2 * usize::from(self.app_version) + usize::from(self.requires_token));
         let after = iter::repeat_n(&empty, if above > 0 { above + 1 } else { 0 });
-        let sets: Vec<_> = before.into_iter().chain(&self.sets).chain(after).collect();
+        let sets: Vec<_> = before.chain(&self.sets).chain(after).collect();
         sets.serialize(serializer)
     }
 }
@@ -60,11 +64,14 @@ impl<'de, NID: Ord + Deserialize<'de>> Deserialize<'de> for VoterSets<NID> {
         let Some(version) = version.map(ClusterVersion) else {
             return Err(D::Error::custom(format!("{empty} empty voter sets state no version")));
         };
-        let requires_token = version >= ClusterVersion::TOKEN && sets.first().is_some_and(BTreeSet::is_empty);
-        if requires_token {
-            sets.remove(0);
-        }
-        Ok(Self { sets, version, requires_token })
+        // What a version cannot state stays, so the membership is not valid and is refused.
+        let most = match version {
+            _ if version >= ClusterVersion::APP_VERSION => 2 * usize::from(u16::MAX) + 1,
+            _ => usize::from(version >= ClusterVersion::TOKEN),
+        };
+        let before = sets.iter().take(most).take_while(|set| set.is_empty()).count();
+        sets.drain(..before);
+        Ok(Self { sets, version, requires_token: before % 2 == 1, app_version: (before / 2) as u16 })
     }
 }
 
@@ -89,11 +96,20 @@ mod tests {
     }
 
     #[test]
+    fn the_version_of_the_application_comes_back_with_and_without_the_token() {
+        for (app_version, requires_token) in [(0, true), (1, false), (1, true), (u16::MAX, true)] {
+            let version = ClusterVersion::APP_VERSION;
+            let stated = VoterSets { sets: sets(&[&[1, 2], &[3]]), version, requires_token, app_version };
+            assert_eq!(through_json(&stated).1, stated);
+        }
+    }
+
+    #[test]
     fn every_version_comes_back_and_none_reads_as_a_change_to_no_voters() {
         for above in 1..50 {
             for voters in [sets(&[&[1]]), sets(&[&[1, 2], &[3]])] {
                 let version = ClusterVersion(ClusterVersion::FIRST.0 + above);
-                let stated = VoterSets { sets: voters, version, requires_token: false };
+                let stated = VoterSets { sets: voters, version, requires_token: false, app_version: 0 };
                 let (text, back) = through_json(&stated);
                 assert_eq!(back, stated);
                 let as_the_first_release: Vec<BTreeSet<u64>> = serde_json::from_str(&text).unwrap();
@@ -104,8 +120,12 @@ mod tests {
 
     #[test]
     fn an_empty_set_in_front_requires_the_token_but_only_in_a_version_that_knows_it() {
-        let stated =
-            VoterSets { sets: sets(&[&[1, 2]]), version: ClusterVersion::TOKEN, requires_token: true };
+        let stated = VoterSets {
+            sets: sets(&[&[1, 2]]),
+            version: ClusterVersion::TOKEN,
+            requires_token: true,
+            app_version: 0,
+        };
         assert_eq!(through_json(&stated), ("[[],[1,2],[],[],[],[]]".to_owned(), stated));
         let earlier: VoterSets<u64> = serde_json::from_str("[[],[1,2],[],[],[]]").unwrap();
         assert_eq!((earlier.sets, earlier.requires_token), (sets(&[&[], &[1, 2]]), false));

@@ -126,7 +126,7 @@ mod upkeep;
 pub use error::{GroupError, MultiError};
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};
-pub use parts::{MultiNetwork, MultiParts, REST_MS, StateMachines};
+pub use parts::{MultiNetwork, MultiParts, OnStart, REST_MS, StateMachines};
 pub use placement::{Placement, place, preferred_leader};
 pub use running::arrival::Standing;
 pub use running::status::{GroupReplica, GroupStatus};

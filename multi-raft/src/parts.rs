@@ -9,7 +9,7 @@ use openraft_adapters::{
     Env, GroupNetwork, GroupStore, MailboxMap, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig,
     SnapshotStore,
 };
-use openraft_core::{Config, SharedBudget, Sleepers};
+use openraft_core::{Config, Raft, SharedBudget, Sleepers};
 use openraft_engine::ClusterVersion;
 
 /// The group that a node has without this crate.
@@ -21,6 +21,9 @@ pub const REST_MS: u64 = 240_000;
 /// be as durable as the log: the node also lets idle groups take one, and then purges their logs.
 pub type StateMachines<C> =
     Box<dyn Fn(u64, Arc<dyn SnapshotStore<C>>) -> Box<dyn RaftStateMachine<C>> + Send + Sync>;
+
+/// See [`MultiParts::on_start`].
+pub type OnStart<C> = Arc<dyn Fn(u64, &Raft<C>) -> Box<dyn Send + Sync> + Send + Sync>;
 
 /// The network of a node with several groups. Every type that implements these two traits implements this
 /// one.
@@ -74,6 +77,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// that `lead` takes every group for new of which this node has no replica.
     #[allow(clippy::type_complexity)]
     pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
+    /// Is called when a replica has started, with its group. What it returns is dropped with the replica. It must
+    /// not block. Default: none.
+    pub on_start: Option<OnStart<C>>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,
     /// With this, a leader checks that a node answers at its address before it writes the address into the
@@ -112,6 +118,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             undialled: Arc::new(BTreeSet::new),
             version: Arc::new(|| ClusterVersion::FIRST),
             members: Arc::new(|| Some(BTreeMap::new())),
+            on_start: None,
             env: Env::tokio(),
             probe: None,
         }

@@ -95,7 +95,7 @@ pub struct SnapshotTransfer {
     pub snapshot_id: String,
     /// How many bytes were sent or have arrived.
     pub bytes: u64,
-    /// The length of the snapshot in bytes.
+    /// The length of the snapshot in bytes. 0 if it is made while it is sent.
     pub length: u64,
     /// How often the connection broke.
     pub breaks: u64,
@@ -219,7 +219,7 @@ impl SnapshotTransfers {
             sends: direction == Direction::Sending,
             snapshot_id: snapshot_id.to_owned(),
             bytes: 0,
-            length,
+            length: if length == openraft_adapters::UNKNOWN_LENGTH { 0 } else { length },
             breaks: 0,
             broken: false,
             age: Duration::ZERO,
@@ -271,7 +271,8 @@ impl Progress {
         if self.logged.elapsed() >= LOG_INTERVAL {
             self.logged = Instant::now();
             let SnapshotTransfer { peer, snapshot_id, length, breaks, .. } = &*transfer;
-            let percent = (offset as f64 * 100.0 / (*length).max(1) as f64) as u64;
+            let length = Some(*length).filter(|length| *length > 0);
+            let percent = length.map(|length| (offset as f64 * 100.0 / length as f64) as u64);
             let words =
                 if transfer.sends { "a snapshot is being sent" } else { "a snapshot is being received" };
             let time = HumanTime(begun.elapsed());
@@ -311,7 +312,8 @@ impl Progress {
     pub(crate) fn done(self) {
         let mut state = self.transfers.0.state.lock();
         let Some((transfer, begun)) = state.under_way.remove(&self.number) else { return };
-        let SnapshotTransfer { peer, snapshot_id, length, breaks, sends, .. } = transfer;
+        let SnapshotTransfer { peer, snapshot_id, bytes, length, breaks, sends, .. } = transfer;
+        let length = length.max(bytes);
         *(if sends { &mut state.totals.sent } else { &mut state.totals.received }) += 1;
         drop(state);
         let words = if sends { "a snapshot was sent" } else { "a snapshot was received" };

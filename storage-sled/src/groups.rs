@@ -4,13 +4,34 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use openraft_adapters::engine::StoreId;
+use openraft_adapters::system::fs;
 use openraft_adapters::{
-    GroupRecord, GroupStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError,
+    GroupRecord, GroupStore, IdentityStore, RaftLogStorage, RaftTypeConfig, SnapshotStore, StorageError,
 };
 
 use crate::db::format;
 use crate::directory::id::draw_id;
+use crate::states::StatePlace;
 use crate::store::SledStore;
+
+impl<C: RaftTypeConfig> SledStore<C> {
+    /// The id of the store of this node's replica of `group`.
+    ///
+    /// # Errors
+    /// If the group has no record, or that cannot be read.
+    pub fn store_id_of(&self, group: u64) -> Result<StoreId, StorageError> {
+        if group == 0 {
+            return Ok(self.identity().replica.store_id);
+        }
+        let (shared, key) = (&self.handle.shared, format::group(group));
+        let failed = |cause: String| shared.read_failed(format!("the record of group {group}"), cause);
+        let value = shared.db().get(&key).map_err(|error| failed(error.to_string()))?;
+        let value = value.ok_or_else(|| failed("there is none".to_owned()))?;
+        let record = format::unseal_value::<GroupRecord<C::Node>>(&key, &value);
+        Ok(record.map_err(|damage| failed(damage.to_string()))?.store_id)
+    }
+}
 
 #[async_trait]
 impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
@@ -49,7 +70,12 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         self.handle.logs.remove(group).await?;
         SledStore::snapshots(self, group).remove_all().await?;
         self.snapshots.forget_unused();
-        Ok(())
+        let place = StatePlace::new(self.dir(), group);
+        if !fs::exists(&place.dir()) {
+            return Ok(());
+        }
+        let action = format!("removing {}", place.dir().display());
+        self.handle.blocking(move |_| place.remove().map_err(|error| StorageError::new(action, &error))).await
     }
 
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {

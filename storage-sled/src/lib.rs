@@ -34,6 +34,7 @@ mod opening;
 mod recovery;
 mod segments;
 mod snapshot;
+mod states;
 mod store;
 #[cfg(any(test, feature = "fuzzing"))]
 mod testing;
@@ -46,6 +47,8 @@ pub use log::SledLog;
 pub use opening::SledOptions;
 pub use openraft_log_store::LogMetrics;
 pub use snapshot::{SledSnapshots, SnapshotWriter};
+#[doc(hidden)]
+pub use states::{StateCopy, StateOwner, StatePlace};
 pub use store::SledStore;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

@@ -188,6 +188,9 @@ impl<C: RaftTypeConfig> MemNetwork<C> {
                 .read_at(offset, SNAPSHOT_CHUNK_BYTES)
                 .await
                 .map_err(|error| NetworkError::unreachable(self.to, &error))?;
+            if chunk.is_empty() && source.len() == crate::UNKNOWN_LENGTH {
+                break;
+            }
             if chunk.is_empty() {
                 let reason = format!("the snapshot ends at {offset} instead of {}", source.len());
                 return Err(NetworkError::unreachable_because(self.to, reason));

@@ -65,6 +65,21 @@ impl Machine {
         assert!(sessions.clone().read(ClusterVersion::SESSIONS, &mut &input[..]).is_err());
         Self { sessions, ..*self }
     }
+
+    /// Brings `rows` up to date, and returns the machine that a restart would make of them.
+    fn restarted(&mut self, rows: &mut BTreeMap<u128, Vec<u8>>) -> Self {
+        for (id, row) in self.sessions.take_rows() {
+            match row {
+                Some(row) => rows.insert(id, row),
+                None => rows.remove(&id),
+            };
+        }
+        assert!(self.sessions.take_rows().is_empty());
+        let mut sessions = ClientSessions { limits: self.sessions.limits, ..ClientSessions::new() };
+        sessions.read_rows(self.sessions.time_ms(), rows.values().map(Vec::as_slice)).unwrap();
+        assert_eq!(sessions.encode(ClusterVersion::SESSIONS), self.sessions.encode(ClusterVersion::SESSIONS));
+        Self { sessions, ..*self }
+    }
 }
 
 const MANY: Limits = Limits { sessions: 100, reply_bytes: 1_000 };
@@ -145,14 +160,14 @@ fn an_earlier_version_of_the_cluster_stores_no_sessions() {
     assert!(machine.sessions.is_empty());
 }
 
-/// A node that was restored from a snapshot must answer like one that has applied all entries.
+/// A node that was restored from a snapshot or from rows must answer like one that has applied all entries.
 #[test]
 fn a_restored_machine_continues_like_the_one_that_was_stored() {
     for seed in 0..200 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let limits = Limits { sessions: rng.random_range(1..6), reply_bytes: rng.random_range(0..60) };
         let mut machine = Machine::new(limits);
-        let mut restored = machine.clone();
+        let (mut restored, mut on_disk, mut rows) = (machine.clone(), machine.clone(), BTreeMap::new());
         for _ in 0..200 {
             let (client, sequence) = (rng.random_range(1..8), rng.random_range(0..6));
             let (step, what) = (rng.random_range(0..10), "x".repeat(rng.random_range(0..20)));
@@ -167,9 +182,13 @@ fn a_restored_machine_continues_like_the_one_that_was_stored() {
                 }
                 _ => Some(machine.write(client, sequence, &what)),
             };
-            assert_eq!(act(&mut machine), act(&mut restored), "seed {seed}");
+            let expected = act(&mut machine);
+            assert_eq!([act(&mut restored), act(&mut on_disk)], [expected.clone(), expected], "seed {seed}");
             if rng.random_bool(0.1) {
                 restored = machine.restored();
+            }
+            if rng.random_bool(0.3) {
+                on_disk = on_disk.restarted(&mut rows);
             }
             let kept = machine.sessions.by_use.values().filter_map(|session| session.reply.as_ref());
             assert_eq!(kept.map(Bytes::len).sum::<usize>(), machine.sessions.reply_bytes);

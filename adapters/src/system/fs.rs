@@ -393,3 +393,53 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     // Only Unix can open a directory to sync it.
     if cfg!(unix) || super::is_simulated() { File::open(dir)?.sync_all() } else { Ok(()) }
 }
+
+/// The least that a disk fails to read.
+const BLOCK_BYTES: usize = 4096;
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Copies `len` bytes. A block that cannot be read becomes zeros, so that it costs only itself.
+/// Returns the number of such blocks.
+pub fn copy_readable(
+    read: impl Fn(&mut [u8], u64) -> io::Result<()>,
+    len: u64,
+    output: &mut impl Write,
+) -> io::Result<u64> {
+    let (mut buffer, mut unreadable) = (vec![0; CHUNK_BYTES], 0);
+    for at in (0..len).step_by(CHUNK_BYTES) {
+        let piece = &mut buffer[..(len - at).min(CHUNK_BYTES as u64) as usize];
+        if read(piece, at).is_err() {
+            for (block, at) in piece.chunks_mut(BLOCK_BYTES).zip((at..).step_by(BLOCK_BYTES)) {
+                if read(block, at).is_err() {
+                    block.fill(0);
+                    unreadable += 1;
+                }
+            }
+        }
+        output.write_all(piece)?;
+    }
+    Ok(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_that_cannot_be_read_costs_only_that_block() {
+        let mut content: Vec<u8> = (0..CHUNK_BYTES + 10_000).map(|at| (at % 251) as u8 + 1).collect();
+        let bad = 3 * BLOCK_BYTES..4 * BLOCK_BYTES;
+        let read = |bytes: &mut [u8], at: u64| {
+            let wanted = at as usize..at as usize + bytes.len();
+            if wanted.contains(&bad.start) {
+                return Err(io::Error::other("a bad sector"));
+            }
+            bytes.copy_from_slice(&content[wanted]);
+            Ok(())
+        };
+        let mut copy = Vec::new();
+        assert_eq!(copy_readable(read, content.len() as u64, &mut copy).unwrap(), 1);
+        content[bad].fill(0);
+        assert!(copy == content);
+    }
+}

@@ -24,5 +24,6 @@ pub use network::{
 };
 pub use snapshot_store::SnapshotStore;
 pub use state_machine::{
-    RaftStateMachine, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotSource,
+    DurableState, RaftStateMachine, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotSource,
+    StateFault, UNKNOWN_LENGTH,
 };

@@ -109,7 +109,7 @@ pub struct ReadSnapshotRequest<NID> {
 pub struct SnapshotPart<C: RaftTypeConfig> {
     /// Describes the snapshot. If it is another one than for the part before, the transfer begins again.
     pub meta: SnapshotMetaOf<C>,
-    /// The length of the whole content, in bytes.
+    /// The length of the whole content, in bytes, or [`UNKNOWN_LENGTH`](crate::UNKNOWN_LENGTH).
     pub length: u64,
     /// The content from the offset on. Empty only at the end.
     pub content: Bytes,

@@ -17,11 +17,16 @@ pub struct Snapshot<C: RaftTypeConfig> {
     pub source: Box<dyn SnapshotSource>,
 }
 
+/// The [length](SnapshotSource::len) of a content that is made while it is read. It ends with the first read
+/// that returns no bytes. Only a cluster with the version
+/// [`STREAMS`](openraft_engine::ClusterVersion::STREAMS) has such snapshots.
+pub const UNKNOWN_LENGTH: u64 = u64::MAX;
+
 /// The content of a durable snapshot, which is read in chunks. It must stay readable as long as this value
 /// exists, even if a newer snapshot replaces this one.
 #[async_trait]
 pub trait SnapshotSource: Send + Sync + 'static {
-    /// The length of the content, in bytes.
+    /// The length of the content, in bytes, or [`UNKNOWN_LENGTH`].
     fn len(&self) -> u64;
 
     /// Whether the content is empty.
@@ -86,6 +91,21 @@ pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
     /// # Errors
     /// If no sink can be opened.
     async fn snapshot_sink(&self, meta: &SnapshotMetaOf<C>) -> Result<Box<dyn SnapshotSink>, StorageError>;
+
+    /// Applies `entries` to the snapshot `meta`, which was received and is not installed yet, and returns its new
+    /// description. They directly follow it. The core calls this only for a [`DurableState`] that is lost, if
+    /// the member that sent the snapshot is behind this node.
+    ///
+    /// # Errors
+    /// If that fails, and by default. The core then asks for another snapshot.
+    async fn apply_to_received(
+        &self,
+        meta: &SnapshotMetaOf<C>,
+        entries: EntryRange<C>,
+    ) -> Result<SnapshotMetaOf<C>, StorageError> {
+        let action = format!("applying {entries:?} to snapshot {:?}", meta.snapshot_id);
+        Err(StorageError::message(action, "the state machine cannot do that"))
+    }
 }
 
 #[async_trait]
@@ -97,6 +117,49 @@ impl<C: RaftTypeConfig> SnapshotAccess<C> for Arc<dyn SnapshotStore<C>> {
     async fn snapshot_sink(&self, meta: &SnapshotMetaOf<C>) -> Result<Box<dyn SnapshotSink>, StorageError> {
         Ok(self.sink(meta))
     }
+}
+
+/// What is wrong with a [`DurableState`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StateFault {
+    /// The state is gone or damaged. The core fetches the snapshot of another member and installs it.
+    /// Meanwhile the node votes and stores entries, but applies none and does not campaign.
+    Lost(StorageError),
+    /// The node must stop.
+    Failed(StorageError),
+}
+
+/// A state that lives in files of its own, as the core sees it. It is used at any time.
+///
+/// For such a state, [`snapshot_builder`](RaftStateMachine::snapshot_builder) makes a *checkpoint*: it syncs
+/// the state and stores only the description. [`SnapshotAccess::current_snapshot`] makes a snapshot of the
+/// present state, whenever a peer or a backup asks.
+#[async_trait]
+pub trait DurableState: Send + Sync + 'static {
+    /// What is wrong now. A loss lasts until a snapshot is installed. An error of
+    /// [`apply`](RaftStateMachine::apply) does not stop the node if the state is lost, and one of
+    /// [`last_applied`](RaftStateMachine::last_applied) makes it fetch a snapshot only then.
+    fn fault(&self) -> Option<StateFault>;
+
+    /// Why the state is lost, if that is its fault.
+    fn loss(&self) -> Option<StorageError> {
+        match self.fault()? {
+            StateFault::Lost(cause) => Some(cause),
+            StateFault::Failed(_) => None,
+        }
+    }
+
+    /// From now on, calls `tell` after each new fault. It does not block.
+    fn on_fault(&self, tell: Box<dyn Fn() + Send + Sync>);
+
+    /// Whether the disk has room for `bytes` of entries, besides its reserve. While it has, a leader keeps all
+    /// that a follower needs after a snapshot. This must not block.
+    fn has_room(&self, bytes: u64) -> bool;
+
+    /// Ends all snapshots that are being read or received, and waits until the files are closed. The core
+    /// calls this last.
+    async fn close(&self);
 }
 
 /// The application's state machine: applies committed entries and makes snapshots.
@@ -136,6 +199,12 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     fn apply_now(&mut self, entries: &EntryRange<C>) -> Option<Result<Vec<C::R>, StorageError>> {
         let _ = entries;
         None
+    }
+
+    /// The newest version of the application that the state machine knows. The node stops before it applies or
+    /// installs a membership with a greater one. Default: all. The core calls this once, when the node starts.
+    fn known_app_version(&self) -> u16 {
+        u16::MAX
     }
 
     /// Whether the state machine executes a write once if a client repeats it in its session. `false`, the
@@ -195,6 +264,12 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// wait until a slow `apply` has returned. The core calls this once, when the node starts, and drops the
     /// value when it ends.
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<C>>> {
+        None
+    }
+
+    /// `Some` if the state lives in files of its own. Default `None`. The core calls this once, before all other
+    /// calls.
+    fn durable_state(&self) -> Option<Arc<dyn DurableState>> {
         None
     }
 

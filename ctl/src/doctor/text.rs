@@ -49,6 +49,20 @@ pub(crate) fn other_groups(found: &Examination) -> String {
     text
 }
 
+/// Names the states on disk that were not read. Empty if there are none.
+pub(crate) fn unexamined(found: &Examination) -> String {
+    let unread =
+        found.groups.iter().filter(|group| group.state.as_ref().is_some_and(|state| !state.examined));
+    let numbers: Vec<_> = unread.map(|group| group.group).collect();
+    if numbers.is_empty() {
+        return String::new();
+    }
+    format!(
+        "  Not examined: the state on disk of {}.\n  Only the application's own command line can read it.\n",
+        groups(&numbers)
+    )
+}
+
 /// Lists the damage. A finding that applies to several groups is listed once.
 pub(crate) fn damage(found: &Examination) -> String {
     let mut places = BTreeMap::<&str, Vec<u64>>::new();

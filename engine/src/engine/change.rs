@@ -123,6 +123,32 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.begin_or_refuse(now, token, planned);
     }
 
+    /// Raises the version of the application to `to`, unless it is that high already, with a membership entry that
+    /// changes nothing else. The caller has made sure that all members know it. Answers like
+    /// [`change_membership`](Self::change_membership).
+    pub fn raise_app_version(
+        &mut self,
+        now: Timestamp,
+        token: u64,
+        to: u16,
+        preconditions: &[ChangePrecondition<NID>],
+    ) {
+        self.enter("raise_app_version");
+        let planned = self.plan_app_version(to, preconditions);
+        self.begin_or_refuse(now, token, planned);
+    }
+
+    fn plan_app_version(&self, to: u16, preconditions: &[ChangePrecondition<NID>]) -> Planned<NID, N> {
+        self.may_change()?;
+        self.check_preconditions(preconditions)?;
+        let membership = &self.membership().membership;
+        let (version, needed) = (membership.version(), ClusterVersion::APP_VERSION);
+        if to > 0 && version < needed {
+            return Err(ChangeRefused::VersionTooLow { version, needed });
+        }
+        Ok((membership.app_version() < to).then(|| membership.clone().with_app_version(to)))
+    }
+
     /// Whether the last membership that is known to be committed requires the cluster's token. Those from
     /// before this node was admitted do not count: a new node that receives them must not refuse its leader
     /// for what was taken back since.
@@ -531,6 +557,7 @@ impl<NID: NodeId> Follower<NID> {
             matched: None,
             confirmed: 0,
             needed: 0,
+            after_snapshot: false,
             reachable: true,
             caught_up: false,
             leaving: None,

@@ -10,9 +10,13 @@
 //! The driver can take the entry from any node: two entries with the same log id are equal. If the others
 //! have purged it, the driver can take a snapshot from any node, because a snapshot has only committed
 //! entries.
+//!
+//! A state machine that has lost its state needs a snapshot too, of at least what it had applied. Its log is
+//! whole, so meanwhile the node votes and acknowledges entries. It does not campaign, and does not help to
+//! commit the removal of a member: that one may have the last state, and would delete it.
 
 use super::Engine;
-use crate::{LogIdOptionExt, Node, NodeId, Timestamp};
+use crate::{LogId, LogIdOptionExt, Node, NodeId, Stall, StepDown, Timestamp};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The driver reports the first entry of the log whose stored copy is damaged; `None`: no entry is known
@@ -26,6 +30,38 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.damaged = first.filter(|index| there.contains(index));
         self.purge_damage();
         self.advance_leader_commit(now);
+    }
+
+    /// The driver reports whether the state machine has lost its state. It has it again when a snapshot is
+    /// installed.
+    pub fn handle_state_lost(&mut self, lost: bool) {
+        self.enter("handle_state_lost");
+        self.state.state_lost = lost;
+    }
+
+    /// Whether the state machine has lost its state.
+    pub fn has_lost_state(&self) -> bool {
+        self.state.state_lost
+    }
+
+    /// Ends the leadership of a node that has lost its state. A leader takes no snapshot, so
+    /// call this if no other voter has taken over.
+    pub fn resign_without_state(&mut self, now: Timestamp) {
+        self.enter("resign_without_state");
+        if self.state.state_lost && self.is_leader() {
+            self.step_down(now, StepDown::Stalled(Stall::Apply));
+        }
+    }
+
+    /// Whether this node could not apply what it would commit as leader.
+    pub(super) fn cannot_apply(&self) -> bool {
+        self.state.state_lost || self.lacking().is_some()
+    }
+
+    /// Whether a snapshot up to `last` has something that this node lacks, although it may be committed here.
+    pub(super) fn is_mended_by(&self, last: &LogId<NID>) -> bool {
+        self.lacking().is_some_and(|first| first <= last.index)
+            || (self.state.state_lost && self.state.applied.next_index() <= last.index + 1)
     }
 
     /// Purges the log up to the first damaged entry, if the durable snapshot covers it.
@@ -52,6 +88,22 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The first damaged entry that is not applied.
     pub(super) fn lacking(&self) -> Option<u64> {
         self.state.damaged.filter(|index| *index >= self.state.applied.next_index())
+    }
+
+    /// The first entry that this node does not acknowledge, although it is in its log.
+    pub(super) fn first_withheld(&self) -> Option<u64> {
+        if !self.state.state_lost {
+            return self.lacking();
+        }
+        let removal = self.state.memberships.array_windows().find_map(|[before, after]| {
+            let (before, stated, after) = (&before.membership, after.log_id?, &after.membership);
+            let stays = |id: &NID| match before.is_voter(id) {
+                true => after.voters().last().is_some_and(|voters| voters.contains(id)),
+                false => after.nodes().contains_key(id),
+            };
+            before.nodes().keys().any(|id| *id != self.id() && !stays(id)).then_some(stated.index)
+        });
+        self.lacking().into_iter().chain(removal).min()
     }
 
     /// Before this index, this node holds all entries durably.

@@ -125,6 +125,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             // It could neither apply the damaged entry nor send it to others.
             return None;
         }
+        if self.state.state_lost {
+            // It could neither apply entries nor send a snapshot.
+            return None;
+        }
         if self.state.installing.is_some() {
             // The log is about to be replaced by a snapshot, so the request would advertise another last
             // entry than the log will have.

@@ -234,6 +234,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // A new task does not know yet what earlier tasks have learned: the follower needs nothing up to its
         // last match.
         follower.needed = report.needed.max(follower.matched.next_index());
+        if follower.after_snapshot && catches_up {
+            // It has caught up when the usual limit leaves room to spare.
+            let lag = follower.needed..self.state.applied.next_index().max(follower.needed);
+            follower.after_snapshot = self.sizes.weight(lag) > self.config.purge_pin_bytes / 2;
+        }
         let is_back = report.reachable && !follower.reachable;
         let is_lost = follower.reachable && !report.reachable;
         follower.reachable = report.reachable;

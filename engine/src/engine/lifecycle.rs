@@ -60,6 +60,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 log,
                 lane,
                 damaged: None,
+                state_lost: false,
+                keeps_for_transfers: false,
                 memberships,
                 committed: found.applied,
                 apply_ordered: found.applied,

@@ -75,7 +75,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 // A leader never replaces entries that it has sent. If they are no longer in the log, a peer
                 // has lied.
                 let intact = matched.is_none_or(|matched| self.matches(&matched));
-                let damaged = self.lacking().is_some_and(|first| first < matched.next_index());
+                let damaged = self.first_withheld().is_some_and(|first| first < matched.next_index());
                 let result = match (holds, intact) {
                     (true, true) if damaged => AppendResult::Busy,
                     (true, true) => AppendResult::Matched(matched),

@@ -52,6 +52,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         purges
     }
 
+    /// Sets whether a leader keeps all entries that follow a snapshot which it sends, until the follower has
+    /// caught up, however many bytes they have. Otherwise a follower whose transfer takes long under heavy
+    /// writes needs the next snapshot at once. Turn this off when the disk becomes full. Default: off.
+    pub fn keep_for_transfers(&mut self, keeps: bool) {
+        self.enter("keep_for_transfers");
+        self.state.keeps_for_transfers = keeps;
+    }
+
     fn order_snapshot(&mut self) -> bool {
         self.state.applied > self.state.snapshot && self.build_snapshot()
     }
@@ -155,7 +163,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Up to which index the entries before `end` may be purged, because no follower needs them. The log
     /// keeps nothing for a follower that needs more than `purge_pin_bytes` or has not answered for
-    /// `purge_pin_absence`: it gets the snapshot instead.
+    /// `purge_pin_absence`: it gets the snapshot instead. See also
+    /// [`keep_for_transfers`](Self::keep_for_transfers).
     fn pinned(&self, now: Timestamp, end: u64) -> u64 {
         let Role::Leader(leader) = &self.state.role else { return end };
         let led = now.since(self.timing.leader.began);
@@ -166,8 +175,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 return true;
             }
             let absent = self.timing.leader.confirmed_at.get(id).map_or(led, |at| now.since(*at).min(led));
+            let is_unlimited = follower.after_snapshot && self.state.keeps_for_transfers;
             absent < self.config.purge_pin_absence
-                && self.sizes.weight(follower.needed..end) <= self.config.purge_pin_bytes
+                && (is_unlimited || self.sizes.weight(follower.needed..end) <= self.config.purge_pin_bytes)
         });
         pins.map(|(_, follower)| follower.needed).min().unwrap_or(end).min(end)
     }
@@ -211,7 +221,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         // The others may have purged the entry that this node lacks.
-        let replaces_damage = self.lacking().is_some_and(|first| first <= last.index);
+        let replaces_damage = self.is_mended_by(&last);
         if last.index < self.state.committed.next_index() && !replaces_damage {
             if last.index < self.state.lane.durable() {
                 let kind = WaitingKind::Snapshot { position, matched: last };
@@ -226,17 +236,16 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry
-    /// that is [damaged](Self::handle_damage) here. It was received completely and is durable. No leader is
-    /// needed, so a majority that has all data can elect one afterwards.
+    /// that is [damaged](Self::handle_damage) here, or because the [state is lost](Self::handle_state_lost). It
+    /// was received completely and is durable. No leader is needed, so a majority that has all data can elect
+    /// one afterwards.
     ///
     /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this
-    /// node leads, takes no part or installs another one, if it covers no damaged entry that is still to be
-    /// applied, or if it contradicts committed entries.
+    /// node leads, takes no part or installs another one, if it mends neither, or if it
+    /// contradicts committed entries.
     pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
         self.enter("handle_fetched_snapshot");
-        let replaces_damage = |last: LogId<NID>| {
-            is_sound(&meta, &last) && self.lacking().is_some_and(|first| first <= last.index)
-        };
+        let replaces_damage = |last: LogId<NID>| is_sound(&meta, &last) && self.is_mended_by(&last);
         let is_free = !self.is_leader() && !self.state.set_back && self.state.installing.is_none();
         if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);

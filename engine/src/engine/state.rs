@@ -45,6 +45,10 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) lane: LogLane,
     /// The first entry whose stored copy is known to be damaged: see `damage.rs`.
     pub(crate) damaged: Option<u64>,
+    /// Whether the state machine has lost its state: see `damage.rs`.
+    pub(crate) state_lost: bool,
+    /// Whether the log keeps all that followers need after a snapshot.
+    pub(crate) keeps_for_transfers: bool,
     /// The last committed membership, if it is known, and all later ones. The last one is in force.
     pub(crate) memberships: Vec<StoredMembership<NID, N>>,
     pub(crate) committed: Option<LogId<NID>>,
@@ -165,6 +169,8 @@ pub(crate) struct Follower<NID> {
     pub(crate) confirmed: u64,
     /// The lowest index that its replication still needs from the log.
     pub(crate) needed: u64,
+    /// Whether it gets a snapshot, or has not caught up since it got one.
+    pub(crate) after_snapshot: bool,
     pub(crate) reachable: bool,
     /// Whether its last catch-up round took no longer than the shortest election timeout (thesis 4.2.1).
     pub(crate) caught_up: bool,

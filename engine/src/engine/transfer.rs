@@ -124,7 +124,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && request.vote.node_id != self.id()
             && !self.contradicts(&request.from, request.admitted)
             && !matches!(self.state.role, Role::Leader(_) | Role::Candidate(_));
-        let whole = self.state.log.last() >= request.last_log_id && self.lacking().is_none();
+        let whole = self.state.log.last() >= request.last_log_id && !self.cannot_apply();
         let accepted = follows && self.is_voter() && whole;
         let reply = TimeoutNowReply { from: self.config.replica, vote: self.state.vote, accepted };
         self.respond(token, Reply::TimeoutNow(reply));

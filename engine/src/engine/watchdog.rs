@@ -108,8 +108,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// acknowledgement of this follower, so the watchdog counts this as progress of commit.
     pub fn handle_snapshot_progress(&mut self, now: Timestamp, target: NID, session: u64) {
         self.enter("handle_snapshot_progress");
-        let Role::Leader(leader) = &self.state.role else { return };
-        if leader.followers.get(&target).is_some_and(|follower| follower.session == session) {
+        let Role::Leader(leader) = &mut self.state.role else { return };
+        if let Some(follower) = leader.followers.get_mut(&target).filter(|known| known.session == session) {
+            follower.after_snapshot = self.state.keeps_for_transfers;
             self.note_follower_progress(now, target);
         }
     }

@@ -27,6 +27,8 @@ pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) failure_is_logged: AtomicBool,
     pub(super) asked: Arc<JoinAttempts>,
     pub(super) arriving: Mutex<Arc<Arriving>>,
+    /// What [`MultiParts::on_start`](crate::MultiParts::on_start) has returned.
+    pub(super) _attached: Option<Box<dyn Send + Sync>>,
 }
 
 impl<C: RaftTypeConfig> Drop for Running<C> {

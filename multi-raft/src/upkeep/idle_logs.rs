@@ -86,8 +86,12 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             let applied = running.raft.metrics().borrow().applied;
             // A snapshot that is larger than the log costs more than it frees (thesis 5.1.3). Then only what
             // the present one covers is purged.
-            let present = replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
-            let pays = matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes));
+            let pays = running.raft.has_state_on_disk()
+                || {
+                    let present =
+                        replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
+                    matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes))
+                };
             let begun = pays && running.raft.trigger().snapshot().await == Ok(true);
             let covers = applied.filter(|_| begun);
             self.building.push(Building { group, covers, last_round: round + LONGEST_SNAPSHOT });

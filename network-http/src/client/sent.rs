@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use openraft_adapters::SnapshotSource;
+use openraft_adapters::{SnapshotSource, UNKNOWN_LENGTH};
 
 use crate::options::MAX_SNAPSHOT_CHUNK_BYTES;
 
@@ -58,14 +58,20 @@ impl<'a> SentPart<'a> {
         self.hasher.clone().finalize()
     }
 
-    /// Reads the next chunk, of at most `max_bytes`.
+    /// Reads the next chunk, of at most `max_bytes`. `None` at the end.
     ///
     /// # Errors
     /// Why the snapshot cannot be read.
-    pub(super) async fn read(&mut self, max_bytes: usize) -> Result<Bytes, String> {
+    pub(super) async fn read(&mut self, max_bytes: usize) -> Result<Option<Bytes>, String> {
         let (offset, length) = (self.offset, self.source.len());
+        if offset >= length {
+            return Ok(None);
+        }
         let chunk = self.source.read_at(offset, max_bytes).await;
         let chunk = chunk.map_err(|error| format!("this node's snapshot cannot be read: {error}"))?;
+        if chunk.is_empty() && length == UNKNOWN_LENGTH {
+            return Ok(None);
+        }
         if chunk.is_empty() || chunk.len() > max_bytes {
             let size = chunk.len();
             return Err(format!("this node's snapshot returned {size} bytes at offset {offset} of {length}"));
@@ -76,7 +82,7 @@ impl<'a> SentPart<'a> {
         self.marks.push_back((offset, self.hasher.clone()));
         self.hasher.update(&chunk);
         self.offset += chunk.len() as u64;
-        Ok(chunk)
+        Ok(Some(chunk))
     }
 
     /// Continues after the first `bytes`, which the receiver has. Returns their checksum.
@@ -105,7 +111,9 @@ impl<'a> SentPart<'a> {
         }
         while self.offset < bytes {
             let missing = usize::try_from(bytes - self.offset).unwrap_or(usize::MAX);
-            self.read(missing.min(READ_BYTES)).await?;
+            if self.read(missing.min(READ_BYTES)).await?.is_none() {
+                return Err(format!("it has {bytes} bytes of {}", self.offset));
+            }
         }
         Ok(self.crc32())
     }

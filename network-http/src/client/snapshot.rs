@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft_adapters::{NetworkError, SnapshotSource, transfer_time};
+use openraft_adapters::{NetworkError, SnapshotSource, UNKNOWN_LENGTH, transfer_time};
 use openraft_engine::{Backoff, StoreId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -228,7 +228,6 @@ impl Connection {
         sent: &mut SentPart<'_>,
         progress: &mut Progress,
     ) -> Result<Frame, TransferError> {
-        let length = sent.length();
         if let Step::Answered(frame) =
             self.send_frame(frame::encode_small(self.peer.group, Kind::SnapshotBegin, 0, description)).await?
         {
@@ -241,10 +240,9 @@ impl Connection {
         // The receiver keeps only whole chunks. If the line breaks before one has arrived, they are too large
         // for it.
         let chunk_bytes = (chunk_bytes >> sent.stalls()).max(1) as usize;
-        while sent.offset() < length {
-            let offset = sent.offset();
-            let chunk = sent.read(chunk_bytes).await.map_err(|reason| self.unreadable(reason))?;
+        while let Some(chunk) = sent.read(chunk_bytes).await.map_err(|reason| self.unreadable(reason))? {
             let size = chunk.len() as u64;
+            let offset = sent.offset() - size;
             self.peer.route.transfers().pace(size).await;
             let pieces = frame::encode(self.peer.group, Kind::SnapshotChunk, offset, &[], vec![chunk])
                 .expect("a chunk is smaller than 4 GiB");
@@ -260,6 +258,7 @@ impl Connection {
             }
             progress.advance(sent.offset(), size);
         }
+        let length = sent.offset();
         let end = SnapshotEnd { length, crc32: sent.crc32() };
         if let Step::Answered(frame) =
             self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, length, &end)).await?
@@ -304,7 +303,7 @@ impl Connection {
             tracing::info!(
                 target = self.peer.route.name,
                 from = ready.bytes,
-                of = sent.length(),
+                of = Some(sent.length()).filter(|length| *length != UNKNOWN_LENGTH),
                 "the transfer of a snapshot continues"
             );
         }

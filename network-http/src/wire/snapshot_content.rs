@@ -1,6 +1,8 @@
 //! Checks the content of a snapshot as it arrives: that its frames come in order, and that it is complete and
 //! unchanged. Without I/O.
 
+use openraft_adapters::UNKNOWN_LENGTH;
+
 use super::frame::{Frame, Kind};
 use super::{SnapshotEnd, SnapshotReady};
 use crate::wire;
@@ -72,7 +74,7 @@ impl SnapshotContent {
 
     fn end(&self, end: SnapshotEnd) -> Result<(), String> {
         let found = SnapshotEnd { length: self.written, crc32: self.hasher.clone().finalize() };
-        if end != found || self.written != self.length {
+        if end != found || ![self.written, UNKNOWN_LENGTH].contains(&self.length) {
             let length = self.length;
             return Err(format!("a snapshot of {length} bytes ends as {found:x?} where {end:x?} was sent"));
         }
@@ -125,6 +127,14 @@ mod tests {
             content.take(&chunk(0, b"abc")).unwrap();
             assert!(content.take(&frame).is_err(), "{frame:?}");
         }
+    }
+
+    #[test]
+    fn a_content_of_unknown_length_ends_where_its_last_frame_says() {
+        let mut content = SnapshotContent::new(UNKNOWN_LENGTH);
+        content.take(&chunk(0, b"abc")).unwrap();
+        assert!(content.take(&end(5, b"abcde")).is_err());
+        assert_eq!(content.take(&end(3, b"abc")), Ok(Part::End));
     }
 
     #[test]

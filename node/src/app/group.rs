@@ -7,7 +7,8 @@ use openraft_adapters::ClientSession;
 use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
 use openraft_core::{Fatal, Raft};
 
-use super::shared::SharedApp;
+use super::shared;
+use super::state::SharedState;
 use super::types::NodeTypes;
 use crate::error::ReadyError;
 use crate::observe::report::NodeStatus;
@@ -17,7 +18,7 @@ use crate::raft_node::RaftNode;
 /// removed.
 pub struct Group<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
-    state: SharedApp<A>,
+    state: SharedState<A>,
 }
 
 impl<A: Protocol> Clone for Group<A> {
@@ -33,12 +34,17 @@ impl<A: Protocol> fmt::Debug for Group<A> {
 }
 
 impl<A: Protocol> Group<A> {
-    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>) -> Self {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedState<A>) -> Self {
         Self { node, state }
     }
 
     pub(crate) fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
         &self.node
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn state(&self) -> &SharedState<A> {
+        &self.state
     }
 
     /// The number of the group.
@@ -56,6 +62,61 @@ impl<A: Protocol> Group<A> {
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         self.node.write(command).await.map(|written| written.reply)
+    }
+
+    /// Like [`write`](Self::write), and also waits until this replica has applied the command. So a read with
+    /// [`Consistency::Stale`] sees it here.
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write). If the command has taken effect and this replica does not catch up in the time
+    /// of a read, it is [`WriteError::OutcomeUnknown`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the write may still take effect.
+    pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        let written = self.node.write(command).await?;
+        tokio::select! {
+            biased;
+            _ = self.state.gauges().reaches(written.log_id.index) => {}
+            // A leader tells a follower that reads at once what is committed.
+            confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
+                WriteError::OutcomeUnknown { reason: format!("the write took effect, but not on this node yet: {error}") }
+            })?,
+        }
+        Ok(written.reply)
+    }
+
+    /// Answers a query from this replica's state, as soon as it is as new as `consistency` requires.
+    ///
+    /// # Errors
+    /// Like [`Node::read`](crate::Node::read).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
+        self.confirm(consistency).await?;
+        self.state.clone().query(query).await
+    }
+
+    pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), ReadError> {
+        self.state.check()?;
+        self.node.confirm_read(consistency).await
+    }
+
+    /// Waits until this replica has applied an entry after `index`, and returns the index of the last one. Every
+    /// later read here sees it, also one with [`Consistency::Stale`].
+    ///
+    /// For a watch, keep the events in the state, and read the new ones after each call. The log cannot serve for
+    /// that: it is purged, and has commands that were repeated or refused.
+    ///
+    /// # Errors
+    /// If the node shuts down, or finds no leader in the time of a read. Send the watcher to another node then.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
+        self.state.check()?;
+        self.node.replica.await_applied(self.state.gauges(), index.saturating_add(1)).await
     }
 
     /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its
@@ -147,21 +208,9 @@ impl<A: Protocol> Group<A> {
 }
 
 impl<A: App> Group<A> {
-    /// Answers a query from this replica's state, as soon as it is as new as `consistency` requires.
-    ///
-    /// # Errors
-    /// Like [`Node::read`](crate::Node::read).
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
-        self.node.confirm_read(consistency).await?;
-        Ok(self.state.query(query).await)
-    }
-
     /// Calls `look` with the present state of this replica. The state may be old. Like
     /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are applied.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
-        look(&self.state.read())
+        look(&shared::read(&self.state))
     }
 }

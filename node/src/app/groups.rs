@@ -2,24 +2,25 @@
 //! own.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use litemap::LiteMap;
-use openraft_client::{App, Protocol};
+use openraft_client::Protocol;
 use openraft_engine::BasicNode;
 use openraft_multi::{GroupError, MultiRaft, StateMachines};
 use parking_lot::Mutex;
 
 use super::group::Group;
-use super::machine::AppMachine;
-use super::shared::{SharedApp, WeakApp};
+use super::state::{AnyState, Context, SharedState, StateKind};
 use super::types::NodeTypes;
 use crate::builder::check;
 use crate::observe::group_info::GroupInfo;
 use crate::raft_node::RaftNode;
 
-/// The states of the groups, as long as their replicas run.
-pub(crate) struct GroupStates<A: Protocol>(Arc<Mutex<LiteMap<u64, WeakApp<A>>>>);
+/// The states of all groups, as long as their replicas run.
+pub(crate) struct GroupStates<A: Protocol>(Arc<Mutex<WeakStates<A>>>);
+
+type WeakStates<A> = LiteMap<u64, Weak<dyn AnyState<A>>>;
 
 impl<A: Protocol> Clone for GroupStates<A> {
     fn clone(&self) -> Self {
@@ -31,21 +32,35 @@ impl<A: Protocol> GroupStates<A> {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
-}
 
-impl<A: App> GroupStates<A> {
-    /// Makes the state machine of each group, and keeps its state here.
-    pub(crate) fn machines(&self) -> StateMachines<NodeTypes<A>> {
+    pub(crate) fn insert(&self, group: u64, state: &SharedState<A>) {
+        let mut all = self.0.lock();
+        // Clean up only now and then, because there may be thousands of groups.
+        if all.len().is_power_of_two() {
+            all.retain(|_, state| state.strong_count() > 0);
+        }
+        all.insert(group, Arc::downgrade(state));
+    }
+
+    pub(crate) fn get(&self, group: u64) -> Option<SharedState<A>> {
+        self.0.lock().get(&group)?.upgrade()
+    }
+
+    pub(crate) fn all(&self) -> Vec<SharedState<A>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Makes the state machine of each other group, and keeps its state here.
+    pub(crate) fn machines(
+        &self,
+        kind: Arc<dyn StateKind<A>>,
+        context: Arc<Context<A>>,
+    ) -> StateMachines<NodeTypes<A>> {
         let states = self.clone();
         Box::new(move |group, snapshots| {
-            let state = SharedApp::new();
-            let mut all = states.0.lock();
-            // Clean up only now and then, because there may be thousands of groups.
-            if all.len().is_power_of_two() {
-                all.retain(|_, state| state.upgrade().is_some());
-            }
-            all.insert(group, state.downgrade());
-            Box::new(AppMachine::new(state, snapshots))
+            let state = kind.new_state();
+            states.insert(group, &state);
+            kind.machine(&context, group, state, snapshots)
         })
     }
 }
@@ -165,8 +180,7 @@ impl<A: Protocol> Groups<A> {
     /// This node's replica of a group.
     pub fn get(&self, group: u64) -> Option<Group<A>> {
         let node = self.node.of_group(group)?;
-        let state = self.states.0.lock().get(&group)?.upgrade()?;
-        Some(Group::of(node, state))
+        Some(Group::of(node, self.states.get(group)?))
     }
 
     fn found(&self, group: u64) -> Result<Group<A>, GroupError> {

@@ -21,13 +21,43 @@ use openraft_adapters::{
     StoredMembershipOf, panic_text,
 };
 use openraft_client::App;
-use openraft_engine::ClusterVersion;
+use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
 
 use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
+use super::state::{Context, SharedState, StateKind};
 use super::types::NodeTypes;
 
-pub(crate) struct AppMachine<A: App> {
+/// The whole content of a snapshot that is a checkpoint of a state on disk.
+pub(crate) const CHECKPOINT: &[u8] = b"openraft checkpoint 1: the state is in app-states\n";
+
+/// The states of a node are values of `A`.
+pub(crate) struct InMemory;
+
+impl<A: App> StateKind<A> for InMemory {
+    fn new_state(&self) -> SharedState<A> {
+        SharedApp::new().erased()
+    }
+
+    fn measures_itself(&self) -> bool {
+        false
+    }
+
+    fn machine(
+        &self,
+        context: &Arc<Context<A>>,
+        group: u64,
+        state: SharedState<A>,
+        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    ) -> Box<dyn RaftStateMachine<NodeTypes<A>>> {
+        Box::new(AppMachine {
+            of_node: Some((context.clone(), group)),
+            ..AppMachine::new(SharedApp::of(state), snapshots)
+        })
+    }
+}
+
+struct AppMachine<A: App> {
     state: SharedApp<A>,
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
@@ -35,20 +65,40 @@ pub(crate) struct AppMachine<A: App> {
     /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program
     /// do not change while it runs, so one test is enough.
     read_back: Arc<AtomicBool>,
+    /// The settings of its node, and its group.
+    of_node: Option<(Arc<Context<A>>, u64)>,
 }
 
 impl<A: App> AppMachine<A> {
-    pub(crate) fn new(state: SharedApp<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
+    fn new(state: SharedApp<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
         let sessions = ClientSessions::new();
-        Self { state, snapshots, last_applied: None, sessions, read_back: Arc::default() }
+        Self { state, snapshots, last_applied: None, sessions, read_back: Arc::default(), of_node: None }
     }
 
-    async fn restore(&mut self, snapshot: Snapshot<NodeTypes<A>>) -> Result<(), StorageError> {
-        let (sessions, restored) = read(&snapshot).await?;
+    fn size(&self) -> Option<fn(&A) -> u64> {
+        self.of_node.as_ref()?.0.settings.size
+    }
+
+    /// Gives a new state what the program has passed in, and returns its size.
+    fn attach(&self, state: &mut A) -> Option<u64> {
+        if let Some((context, group)) = &self.of_node
+            && let Some(attach) = &context.settings.attach
+        {
+            attach(state, *group);
+        }
+        self.size().map(|size| size(state))
+    }
+
+    /// Uses a state that was restored from a snapshot up to `last`.
+    async fn adopt(
+        &mut self,
+        (sessions, mut restored): (ClientSessions<NodeTypes<A>>, A),
+        last: Option<LogId<u64>>,
+    ) {
+        let size = self.attach(&mut restored);
         self.state.replace(restored).await;
-        self.sessions = sessions;
-        self.last_applied = snapshot.meta.last_log_id;
-        Ok(())
+        (self.sessions, self.last_applied) = (sessions, last);
+        self.state.gauges().note(last.next_index(), size);
     }
 
     /// Applies the entries in order with `apply`, and returns what it returns.
@@ -59,16 +109,18 @@ impl<A: App> AppMachine<A> {
     ) -> Vec<T> {
         // If this panics, the state machine is not used again.
         let (mut sessions, mut last_applied) = (std::mem::take(&mut self.sessions), self.last_applied);
+        let size = self.size();
         let applying = self.state.change(move |state| {
             let mut results = Vec::with_capacity(entries.len());
             for entry in entries.iter() {
                 results.extend(apply(&mut sessions, state, entry));
                 last_applied = Some(entry.log_id);
             }
-            (results, sessions, last_applied)
+            (results, sessions, last_applied, size.map(|size| size(state)))
         });
-        let results;
-        (results, self.sessions, self.last_applied) = applying.await;
+        let (results, size);
+        (results, self.sessions, self.last_applied, size) = applying.await;
+        self.state.gauges().note(self.last_applied.next_index(), size);
         results
     }
 }
@@ -78,19 +130,29 @@ type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeType
 
 /// Calls `App::apply`.
 fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Command) -> A::Reply {
-    let applied = catch_unwind(AssertUnwindSafe(|| state.apply(log_id, command)));
-    applied.unwrap_or_else(|panic| fail_apply(log_id, command, &*panic))
+    execute_with("App", log_id, command, |log_id, command| state.apply(log_id, command))
 }
 
-/// Continues the panic of `App::apply`, with a message that names the entry and says what to do.
-fn fail_apply(log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
+/// Calls `execute`, which is a part of `apply` of the trait with this name.
+pub(crate) fn execute_with<D: Debug, T>(
+    name: &str,
+    log_id: LogId<u64>,
+    command: &D,
+    execute: impl FnOnce(LogId<u64>, &D) -> T,
+) -> T {
+    let applied = catch_unwind(AssertUnwindSafe(|| execute(log_id, command)));
+    applied.unwrap_or_else(|panic| fail_apply(name, log_id, command, &*panic))
+}
+
+/// Continues the panic of `apply`, with a message that names the entry and says what to do.
+fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(dyn Any + Send)) -> ! {
     let mut shown = format!("{command:?}");
     if let Some((end, _)) = shown.char_indices().nth(SHOWN_CHARS) {
         shown.truncate(end);
         shown.push('…');
     }
     resume_unwind(Box::new(format!(
-        "App::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every start, on every node: \
+        "{name}::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every start, on every node: \
          run a program whose apply answers this command instead; the log is kept",
         panic_text(panic)
     )))
@@ -120,6 +182,10 @@ async fn read<A: App>(
     snapshot: &Snapshot<NodeTypes<A>>,
 ) -> Result<(ClientSessions<NodeTypes<A>>, A), StorageError> {
     let Snapshot { meta, source } = snapshot;
+    if source.len() == CHECKPOINT.len() as u64 && source.read_at(0, CHECKPOINT.len()).await? == CHECKPOINT {
+        let reason = "this node keeps its state on disk: run the program that implements DiskApp";
+        return Err(StorageError::message(format!("restoring snapshot {:?}", meta.snapshot_id), reason));
+    }
     let version = meta.membership.membership.version();
     snapshots::load(&meta.snapshot_id, &**source, move |input| decode(version, input)).await
 }
@@ -128,7 +194,11 @@ async fn read<A: App>(
 impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     async fn last_applied(&mut self) -> Result<Option<LogIdOf<NodeTypes<A>>>, StorageError> {
         if let Some(snapshot) = self.snapshots.current() {
-            self.restore(snapshot).await?;
+            self.adopt(read(&snapshot).await?, snapshot.meta.last_log_id).await;
+        } else if let Some((context, _)) = &self.of_node
+            && (context.settings.attach.is_some() || context.settings.size.is_some())
+        {
+            self.adopt((ClientSessions::new(), A::default()), None).await;
         }
         Ok(self.last_applied)
     }
@@ -139,6 +209,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
             _ => None,
         };
         Ok(self.apply_by(entries, apply).await)
+    }
+
+    fn known_app_version(&self) -> u16 {
+        self.of_node.as_ref().map_or(u16::MAX, |(context, _)| context.known_app_version)
     }
 
     fn keeps_sessions(&self) -> bool {
@@ -194,11 +268,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
             let action = format!("installing snapshot {:?}", meta.snapshot_id);
             return Err(StorageError::message(action, "it has not been received"));
         };
-        let (sessions, restored) = read(&received).await?;
+        let restored = read(&received).await?;
         self.snapshots.install(meta).await?;
-        self.state.replace(restored).await;
-        self.sessions = sessions;
-        self.last_applied = meta.last_log_id;
+        self.adopt(restored, meta.last_log_id).await;
         Ok(())
     }
 }
@@ -234,7 +306,6 @@ impl<A: App> SnapshotBuilder<NodeTypes<A>> for AppSnapshotBuilder<A> {
 mod tests {
     use openraft_adapters::Entry;
     use openraft_adapters::memory::MemSnapshots;
-    use openraft_engine::LogId;
     use serde::{Deserialize, Serialize};
 
     use super::*;

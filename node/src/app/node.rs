@@ -1,4 +1,4 @@
-//! `Node`: a running node for an application that implements the trait [`App`].
+//! `Node`: a running node for an application, with its state in memory or on disk.
 
 use openraft_adapters::ClientSession;
 use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
@@ -6,10 +6,11 @@ use openraft_core::{Fatal, Raft};
 
 use super::group::Group;
 use super::groups::{GroupStates, Groups};
-use super::shared::SharedApp;
+use super::state::SharedState;
 use super::types::NodeTypes;
 use crate::error::ReadyError;
 use crate::observe::report::NodeStatus;
+use crate::order::message::Order;
 use crate::raft_node::RaftNode;
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and
@@ -35,19 +36,6 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
-    /// Every node can do this.
-    ///
-    /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
-    /// off.
-    ///
-    /// # Cancellation
-    /// The future may be dropped at any time.
-    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
-        self.own.read(query, consistency).await
-    }
-
     /// Calls `look` with the present state of this node, and returns its result. No commands are applied
     /// meanwhile. The state may be old: call [`RaftNode::confirm_read`] before, if that matters.
     ///
@@ -56,17 +44,22 @@ impl<A: App> Node<A> {
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         self.own.peek(look)
     }
+}
+
+impl<A: Protocol> Node<A> {
+    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedState<A>, states: GroupStates<A>) -> Self {
+        Self { own: Group::of(node, state), states }
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn own(&self) -> &Group<A> {
+        &self.own
+    }
 
     /// This node's replica of a group, if it runs. Unlike [`Groups::get`], it also returns the group 0, so
     /// that the same code can serve all groups.
     pub fn group(&self, group: u64) -> Option<Group<A>> {
         if group == 0 { Some(self.own.clone()) } else { self.groups().get(group) }
-    }
-}
-
-impl<A: Protocol> Node<A> {
-    pub(crate) fn of(node: RaftNode<NodeTypes<A>>, state: SharedApp<A>, states: GroupStates<A>) -> Self {
-        Self { own: Group::of(node, state), states }
     }
 
     /// The other groups of this node: partitions with a state, a leader and members of their own.
@@ -104,6 +97,36 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         self.own.write(command).await
+    }
+
+    /// Like [`write`](Self::write), and also waits until this node has applied the command; see
+    /// [`Group::write_and_apply`].
+    ///
+    /// # Errors
+    /// Like [`Group::write_and_apply`].
+    pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        self.own.write_and_apply(command).await
+    }
+
+    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
+    /// Every node can do this.
+    ///
+    /// # Errors
+    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
+    /// off.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
+        self.own.read(query, consistency).await
+    }
+
+    /// Waits until this node has applied an entry after `index`; see [`Group::applied_beyond`].
+    ///
+    /// # Errors
+    /// Like [`Group::applied_beyond`].
+    pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
+        self.own.applied_beyond(index).await
     }
 
     /// Opens a client session, in which a write takes effect once even if it is repeated; see
@@ -153,6 +176,20 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the transfer may still take place.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
         self.own.transfer_leader(to).await
+    }
+
+    /// Raises the [version of the application](crate::NodeBuilder::app_version) to `to`, or with `None` to the one
+    /// that the leader's program knows. Returns the version that the cluster has then: it never falls. Every node
+    /// accepts this. The leaders of other groups follow as soon as their nodes learn of it.
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write). It is refused unless every member answers and knows the version, also the
+    /// learners, and the cluster has [`ClusterVersion::APP_VERSION`](crate::ClusterVersion::APP_VERSION).
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the version may still be raised.
+    pub async fn raise_app_version(&self, to: Option<u16>) -> Result<u16, WriteError> {
+        self.raft_node().replica.order(Order::RaiseAppVersion(to)).await
     }
 
     /// The state of this node, and of its cluster as far as this node knows.

@@ -3,21 +3,22 @@
 //! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other
 //! threads, unless it says that it is quick, and whoever has to wait for it holds no thread meanwhile.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::FutureExt;
 use openraft_adapters::system::adopt;
-use openraft_client::App;
+use openraft_client::{App, ReadError};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::threads::{CHANGES, LOOKS};
+use super::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
+use super::threads::{CHANGES, LOOKS, QUERIES_AT_ONCE};
 
-/// How many queries of one group run at the same time. More could take all threads that other groups need.
-const QUERIES_AT_ONCE: u32 = 16;
 /// How long [`SharedApp::read_soon`] waits.
 const SOON: Duration = Duration::from_millis(20);
 
@@ -29,6 +30,7 @@ struct LockedState<A> {
     turns: Arc<tokio::sync::RwLock<()>>,
     /// The runtime that applies commands.
     runtime: OnceLock<Handle>,
+    gauges: Gauges,
 }
 
 impl<A> Clone for SharedApp<A> {
@@ -37,13 +39,25 @@ impl<A> Clone for SharedApp<A> {
     }
 }
 
-/// A reference that does not keep the state in memory.
-pub(crate) struct WeakApp<A>(Weak<LockedState<A>>);
-
-impl<A> WeakApp<A> {
-    pub(crate) fn upgrade(&self) -> Option<SharedApp<A>> {
-        self.0.upgrade().map(SharedApp)
+#[async_trait]
+impl<A: App> AnyState<A> for LockedState<A> {
+    fn gauges(&self) -> &Gauges {
+        &self.gauges
     }
+
+    fn check(&self) -> Result<(), ReadError> {
+        Ok(())
+    }
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
+    }
+}
+
+/// Like [`SharedApp::read`].
+pub(crate) fn read<A: App>(state: &SharedState<A>) -> RwLockReadGuard<'_, A> {
+    let state: &dyn Any = &**state;
+    state.downcast_ref::<LockedState<A>>().expect(OTHER_KIND).state.read()
 }
 
 impl<A: App> SharedApp<A> {
@@ -51,11 +65,24 @@ impl<A: App> SharedApp<A> {
 
     pub(crate) fn new() -> Self {
         let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
-        Self(Arc::new(LockedState { state: RwLock::default(), turns, runtime: OnceLock::new() }))
+        Self(Arc::new(LockedState {
+            state: RwLock::default(),
+            turns,
+            runtime: OnceLock::new(),
+            gauges: Gauges::default(),
+        }))
     }
 
-    pub(crate) fn downgrade(&self) -> WeakApp<A> {
-        WeakApp(Arc::downgrade(&self.0))
+    pub(crate) fn of(state: SharedState<A>) -> Self {
+        Self(downcast(state))
+    }
+
+    pub(crate) fn erased(self) -> SharedState<A> {
+        self.0
+    }
+
+    pub(crate) fn gauges(&self) -> &Gauges {
+        &self.0.gauges
     }
 
     /// Locks the state for reading, and blocks this thread while commands are applied.
@@ -73,11 +100,6 @@ impl<A: App> SharedApp<A> {
             return Some(self.read());
         }
         self.0.state.try_read_for(SOON)
-    }
-
-    /// Calls [`App::query`].
-    pub(crate) async fn query(&self, query: A::Query) -> A::Answer {
-        self.look(A::QUERY_IS_QUICK, |state| state.query(query)).await
     }
 
     /// A clone of the state, for a snapshot.

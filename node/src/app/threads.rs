@@ -13,14 +13,17 @@ use tokio::sync::oneshot;
 /// As much as the main thread of a program has. Only what is used takes memory.
 const LEAST_STACK_BYTES: usize = 8 << 20;
 
+/// How many queries of one group run at the same time. More could take all threads that other groups need.
+pub(crate) const QUERIES_AT_ONCE: u32 = 16;
+
 /// A pool starts a thread when all its threads are busy, up to 512, and ends idle ones.
-pub(super) struct Pool(LazyLock<Runtime>);
+pub(crate) struct Pool(LazyLock<Runtime>);
 
 /// For what changes a state.
-pub(super) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply")));
+pub(crate) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply")));
 /// For what looks at a state. If queries keep all of these threads busy, a group stops applying only while it
 /// waits for one itself.
-pub(super) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-query")));
+pub(crate) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-query")));
 
 /// Only the blocking threads of this runtime are used.
 fn runtime_of(name: &str) -> Runtime {
@@ -33,7 +36,7 @@ fn runtime_of(name: &str) -> Runtime {
 impl Pool {
     /// Does `work` on this thread if it is quick or if there is no runtime, and otherwise on one of the pool.
     /// If `work` panics, so does this.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         is_quick: bool,
         work: impl FnOnce() -> T + Send + 'static,

@@ -1,5 +1,8 @@
 //! The bytes of a backup: a line that names the format, a line of JSON ([`Head`]), the content of a snapshot,
 //! and a line with the SHA-256 of all that. The head states the length, so that a part is known as a part.
+//!
+//! Format 2 is for a snapshot whose length is not known in advance. Its head states none. The content comes in
+//! pieces, each behind its length in four bytes, little-endian, and ends with an empty one.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
@@ -7,15 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use openraft_adapters::{SnapshotSource, StorageError};
+use openraft_adapters::{SnapshotSource, StorageError, UNKNOWN_LENGTH};
 use openraft_engine::{ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::app::pipe::CHUNK_BYTES;
 
-/// The first line of every backup of this format.
+/// The first line of a backup that states its length, and of one in pieces.
 const FIRST_LINE: &str = "openraft backup 1\n";
+const FIRST_LINE_OF_PIECES: &str = "openraft backup 2\n";
 /// The separator between the content and its checksum.
 const CHECKSUM: &str = "\nsha256 ";
 /// The checksum's line, with the end of the content's last one.
@@ -30,8 +34,28 @@ pub(crate) struct Head {
     pub(crate) cluster_version: u16,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) requires_token: bool,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) app_version: u16,
     pub(crate) last_log_id: LogId<u64>,
+    #[serde(default = "unknown", skip_serializing_if = "is_unknown")]
     pub(crate) bytes: u64,
+}
+
+fn is_zero(version: &u16) -> bool {
+    *version == 0
+}
+
+fn unknown() -> u64 {
+    UNKNOWN_LENGTH
+}
+
+fn is_unknown(bytes: &u64) -> bool {
+    *bytes == UNKNOWN_LENGTH
+}
+
+/// A piece of format 2.
+pub(crate) fn framed(piece: &[u8]) -> Vec<u8> {
+    [&(piece.len() as u32).to_le_bytes(), piece].concat()
 }
 
 /// A backup's bytes, in pieces.
@@ -48,6 +72,12 @@ pub(super) fn encoded(
             return Some((Ok(Bytes::from(last_line(hasher))), None));
         }
         match source.read_at(offset, CHUNK_BYTES).await {
+            Ok(piece) if is_unknown(&source.len()) => {
+                let frame = framed(&piece);
+                hasher.update(&frame);
+                let next = if piece.is_empty() { UNKNOWN_LENGTH } else { offset + piece.len() as u64 };
+                Some((Ok(frame.into()), Some((source, next, hasher))))
+            }
             Ok(piece) if piece.is_empty() => {
                 let reason = format!("the snapshot ends at byte {offset} of {}", source.len());
                 Some((Err(StorageError::message("reading a snapshot for a backup", reason)), None))
@@ -64,8 +94,9 @@ pub(super) fn encoded(
 }
 
 pub(crate) fn first_lines(head: &Head) -> String {
+    let first = if is_unknown(&head.bytes) { FIRST_LINE_OF_PIECES } else { FIRST_LINE };
     let head = serde_json::to_string(head).expect("names and numbers are JSON");
-    format!("{FIRST_LINE}{head}\n")
+    format!("{first}{head}\n")
 }
 
 pub(crate) fn last_line(hasher: Sha256) -> String {
@@ -74,7 +105,7 @@ pub(crate) fn last_line(hasher: Sha256) -> String {
 }
 
 /// The head of a backup, or why it is no whole backup. `content` gets the snapshot in pieces, before the
-/// checksum is known.
+/// checksum is known. The head that this returns always has the length.
 ///
 /// # Errors
 /// If it cannot be read, or `content` fails.
@@ -84,7 +115,8 @@ pub(crate) fn read(
 ) -> io::Result<Result<Head, String>> {
     let mut first = Vec::new();
     input.by_ref().take(FIRST_LINE.len() as u64).read_to_end(&mut first)?;
-    if first != FIRST_LINE.as_bytes() {
+    let is_in_pieces = first == FIRST_LINE_OF_PIECES.as_bytes();
+    if first != FIRST_LINE.as_bytes() && !is_in_pieces {
         let other = first.starts_with(b"openraft backup ");
         return Ok(Err(if other {
             "a newer release wrote it: restore it with that release".to_owned()
@@ -94,8 +126,9 @@ pub(crate) fn read(
     }
     let mut line = Vec::new();
     input.by_ref().take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
-    let head: Head = match serde_json::from_slice(&line) {
-        Ok(head) => head,
+    let mut head: Head = match serde_json::from_slice::<Head>(&line) {
+        Ok(head) if is_unknown(&head.bytes) == is_in_pieces => head,
+        Ok(_) => return Ok(Err("its second line is damaged: it does not fit the first".to_owned())),
         Err(error) => return Ok(Err(format!("its second line is damaged: {error}"))),
     };
     if head.cluster_version > ClusterVersion::NEWEST.0 {
@@ -106,21 +139,19 @@ pub(crate) fn read(
         )));
     }
     let mut hasher = Sha256::new().chain_update(&first).chain_update(&line);
-    let (mut piece, mut left) = (vec![0; CHUNK_BYTES], head.bytes);
-    while left > 0 {
-        let most = left.min(CHUNK_BYTES as u64) as usize;
-        let length = input.read(&mut piece[..most])?;
-        if length == 0 {
-            let held = head.bytes - left;
+    let mut copying = Copying { input: &mut input, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
+    if is_in_pieces {
+        let Some(bytes) = copying.pieces(content)? else { return Ok(Err(END_IS_MISSING.to_owned())) };
+        head.bytes = bytes;
+    } else {
+        let held = copying.up_to(head.bytes, content)?;
+        if held < head.bytes {
             return Ok(Err(format!(
                 "it is only a part of a backup: it has {held} of the {} bytes of the state. Copy it again, or take an \
                  earlier one",
                 head.bytes
             )));
         }
-        hasher.update(&piece[..length]);
-        content(&piece[..length])?;
-        left -= length as u64;
     }
     let mut last = Vec::new();
     input.take(CHECKSUM_BYTES as u64 + 1).read_to_end(&mut last)?;
@@ -128,9 +159,51 @@ pub(crate) fn read(
     Ok(if last == expected.as_bytes() {
         Ok(head)
     } else if last.len() < CHECKSUM_BYTES {
-        Err("it is only a part of a backup: its end is missing. Copy it again, or take an earlier one"
-            .to_owned())
+        Err(END_IS_MISSING.to_owned())
     } else {
         Err("it is damaged: its checksum does not match. Copy it again, or take an earlier one".to_owned())
     })
+}
+
+const END_IS_MISSING: &str =
+    "it is only a part of a backup: its end is missing. Copy it again, or take an earlier one";
+
+type Content<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+/// Reads the middle of a backup, and hashes it.
+struct Copying<'a> {
+    input: &'a mut dyn Read,
+    hasher: &'a mut Sha256,
+    buffer: Vec<u8>,
+}
+
+impl Copying<'_> {
+    /// Passes on the next `bytes`, or fewer at the end of the input. Returns how many.
+    fn up_to(&mut self, bytes: u64, content: Content<'_>) -> io::Result<u64> {
+        let mut left = bytes;
+        while left > 0 {
+            let length = self.input.read(&mut self.buffer[..left.min(CHUNK_BYTES as u64) as usize])?;
+            if length == 0 {
+                break;
+            }
+            self.hasher.update(&self.buffer[..length]);
+            content(&self.buffer[..length])?;
+            left -= length as u64;
+        }
+        Ok(bytes - left)
+    }
+
+    /// Passes on all pieces, and returns their length. `None` if the input ends before them.
+    fn pieces(&mut self, content: Content<'_>) -> io::Result<Option<u64>> {
+        let mut total = 0;
+        loop {
+            let mut stated = Vec::new();
+            self.up_to(4, &mut |bytes| io::Write::write_all(&mut stated, bytes))?;
+            match stated.try_into().map(|stated| u64::from(u32::from_le_bytes(stated))) {
+                Ok(0) => return Ok(Some(total)),
+                Ok(length) if self.up_to(length, content)? == length => total += length,
+                _ => return Ok(None),
+            }
+        }
+    }
 }

@@ -98,6 +98,8 @@ pub struct Backup {
     /// Whether its cluster required the token. Then the restored node starts only with one, which may be a
     /// new one.
     pub requires_token: bool,
+    /// The version of the application in its cluster. The restored node starts only with a program that knows it.
+    pub app_version: u16,
     version: ClusterVersion,
 }
 
@@ -116,16 +118,22 @@ impl Backup {
         let found = File::open(&file)
             .and_then(|opened| format::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
-            Ok(Ok(format::Head { cluster, cluster_version, requires_token, last_log_id, bytes })) => {
-                Ok(Self {
-                    file,
-                    cluster,
-                    last_log_id,
-                    bytes,
-                    requires_token,
-                    version: ClusterVersion(cluster_version),
-                })
-            }
+            Ok(Ok(format::Head {
+                cluster,
+                cluster_version,
+                requires_token,
+                app_version,
+                last_log_id,
+                bytes,
+            })) => Ok(Self {
+                file,
+                cluster,
+                last_log_id,
+                bytes,
+                requires_token,
+                app_version,
+                version: ClusterVersion(cluster_version),
+            }),
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),
         }

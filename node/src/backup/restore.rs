@@ -69,7 +69,8 @@ impl Backup {
         let member = [(replica.node_id, replica.store_id, node.clone())];
         let membership = Membership::new_initial(member)
             .with_version(self.version)
-            .with_token_required(self.requires_token);
+            .with_token_required(self.requires_token)
+            .with_app_version(self.app_version);
         let meta = SnapshotMetaOf::<AnyTypes> {
             last_log_id: Some(self.last_log_id),
             membership: StoredMembership::new(self.last_log_id, membership),

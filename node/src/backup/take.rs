@@ -31,6 +31,8 @@ impl Replica {
             }
             let end = match self.confirmed(consistency).await? {
                 Some(confirmed) => confirmed.index + 1,
+                // Its snapshots are made when they are asked for.
+                None if self.raft.has_state_on_disk() => 0,
                 None => self.end_of_stale_backup().await?,
             };
             let snapshot = self.snapshot_up_to(end).await?;
@@ -44,6 +46,7 @@ impl Replica {
                 // The content has the form of this version.
                 cluster_version: snapshot.meta.membership.membership.version().0,
                 requires_token: snapshot.meta.membership.membership.requires_token(),
+                app_version: snapshot.meta.membership.membership.app_version(),
                 last_log_id,
                 bytes: snapshot.source.len(),
             };

@@ -1,13 +1,14 @@
-//! Builds a [`Node`], which runs an [`App`].
+//! Builds a [`Node`], which runs an [`App`] or a `DiskApp`.
 
-#[cfg(feature = "sled")]
-use std::path::PathBuf;
 use std::sync::Arc;
+#[cfg(feature = "sled")]
+use std::{marker::PhantomData, path::PathBuf};
 
 #[cfg(feature = "routes")]
 use axum::Router;
-use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
-use openraft_client::App;
+use openraft_adapters::{Env, GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
+use openraft_client::{App, Protocol};
+use openraft_multi::OnStart;
 #[cfg(feature = "routes")]
 use openraft_network_http::Role;
 #[cfg(feature = "sled")]
@@ -19,11 +20,22 @@ use super::parts::{GroupParts, OfParts};
 use super::start::start;
 use super::storage::{Storage, Store};
 use crate::app::groups::GroupStates;
-use crate::app::machine::AppMachine;
+use crate::app::leader::{Job, Jobs, Leader};
+use crate::app::limit::{Sizes, StateLimit};
+use crate::app::machine::InMemory;
 use crate::app::node::Node;
 use crate::app::shared::SharedApp;
+use crate::app::state::{Context, SharedState, StateKind, StateSettings};
 use crate::app::types::NodeTypes;
+use crate::app_version::AppVersion;
 use crate::builder::NodeBuilder;
+#[cfg(feature = "sled")]
+use crate::disk::{
+    app::{DiskApp, Opening},
+    database::StateOpener,
+    error::StateError,
+    machine::OnDisk,
+};
 use crate::error::StartError;
 #[cfg(feature = "routes")]
 use crate::http::clients;
@@ -32,18 +44,39 @@ use crate::http::routes::Make;
 #[cfg(feature = "routes")]
 use crate::raft_node::RaftNode;
 
-/// The state machine is an [`App`], on sled or on an author's own store.
-pub struct OfApp<A: App> {
-    state: SharedApp<A>,
+/// The state machine is an [`App`], on sled or on an author's own store, or a `DiskApp`.
+pub struct OfApp<A: Protocol> {
+    kind: Arc<dyn StateKind<A>>,
+    /// That of the group 0.
+    state: SharedState<A>,
     states: GroupStates<A>,
+    settings: StateSettings<A>,
+    jobs: Vec<Job<A>>,
     place: Storage<A>,
+}
+
+#[cfg(feature = "sled")]
+impl<A: DiskApp> Node<A> {
+    /// Creates a builder for node `id`, which keeps all its data in `directory`, with a database for each group.
+    /// `open` opens one, on a thread that may block. It can give the database handles and settings of the program.
+    /// A setting that changes what a command does must be a command itself, or the nodes would differ.
+    ///
+    /// The directory may be that of an [`App`] with the same messages, if [`DiskApp::restore`] reads its
+    /// snapshots.
+    pub fn builder_on_disk(
+        id: u64,
+        directory: impl Into<PathBuf>,
+        open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static,
+    ) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
+        NodeBuilder::in_directory(Arc::new(OnDisk(StateOpener::new(open), PhantomData)), id, directory.into())
+    }
 }
 
 impl<A: App> Node<A> {
     /// Creates a builder for node `id`, which keeps all its data in `directory`.
     #[cfg(feature = "sled")]
     pub fn builder(id: u64, directory: impl Into<PathBuf>) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-        NodeBuilder::in_directory(id, directory.into())
+        NodeBuilder::in_directory(Arc::new(InMemory), id, directory.into())
     }
 
     /// Returns a builder for a node that uses the given stores instead of a directory. `identity` has the id
@@ -53,31 +86,30 @@ impl<A: App> Node<A> {
         log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
         snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     ) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-        NodeBuilder::on_store(identity, log, snapshots)
-    }
-}
-
-impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-    #[cfg(feature = "sled")]
-    fn in_directory(id: u64, dir: PathBuf) -> Self {
-        let place = Storage::Directory { dir, options: SledOptions::new(id, "openraft") };
-        Self::new(OfApp { state: SharedApp::new(), states: GroupStates::new(), place })
-    }
-
-    fn on_store(
-        identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
-        log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
-        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
-    ) -> Self {
-        let place = Storage::Store(Store {
+        let store = Store {
             identity,
             log,
             snapshots,
             groups: None,
             disk: Arc::new(|| None),
             dir: None,
-        });
-        Self::new(OfApp { state: SharedApp::new(), states: GroupStates::new(), place })
+            #[cfg(feature = "sled")]
+            sled: std::sync::Weak::new(),
+        };
+        NodeBuilder::of_app(Arc::new(InMemory), Storage::Store(store))
+    }
+}
+
+impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
+    #[cfg(feature = "sled")]
+    fn in_directory(kind: Arc<dyn StateKind<A>>, id: u64, dir: PathBuf) -> Self {
+        Self::of_app(kind, Storage::Directory { dir, options: SledOptions::new(id, "openraft") })
+    }
+
+    fn of_app(kind: Arc<dyn StateKind<A>>, place: Storage<A>) -> Self {
+        let (state, states) = (kind.new_state(), GroupStates::new());
+        states.insert(0, &state);
+        Self::new(OfApp { kind, state, states, settings: StateSettings::default(), jobs: Vec::new(), place })
     }
 
     /// Keeps the node's [other groups](Node::groups) in `store`. A node in a directory keeps them there.
@@ -108,19 +140,51 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the
-    /// id and address of the node that asks. If it returns an error, that node is told the reason, and asks
-    /// again later. By default, every node is admitted. Give all nodes the same condition. No command is
-    /// applied while it runs.
-    pub fn admit_if(
-        self,
-        condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
-    ) -> Self {
-        let state = self.machine.state.clone();
-        self.condition(move |id, address| match state.read_soon() {
-            Some(state) => condition(&state, id, address),
-            None => Err("the leader is busy with a slow command".to_owned()),
-        })
+    /// Runs `job` whenever this node leads a group, once in each term: for work that one node must do, such as
+    /// ending locks whose time is over. It begins when the state has all that earlier leaders committed. Its future
+    /// is dropped when the term ends, before the next one begins. Each call adds a job.
+    ///
+    /// If it panics, the node logs that, and hands the group over to another one.
+    ///
+    /// ```no_run
+    /// # use openraft_node::{App, NodeBuilder, NodeTypes, OfApp};
+    /// # fn add<A: App<Command = u64>>(builder: NodeBuilder<NodeTypes<A>, OfApp<A>>) {
+    /// let builder = builder.while_leader(async |leader| {
+    ///     loop {
+    ///         // If this fails, the next round tries again.
+    ///         let _ = leader.write(1).await;
+    ///         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///     }
+    /// });
+    /// # }
+    /// ```
+    pub fn while_leader<F>(mut self, job: impl Fn(Leader<A>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.machine.jobs.push(Arc::new(move |leader| Box::pin(job(leader))));
+        self
+    }
+
+    /// Says that this program knows the versions of your application up to `known`, and which one a command needs.
+    /// Leaders refuse a command that needs more than the cluster has. That is 0, also in a new cluster, until
+    /// [`Node::raise_app_version`] is called. From then on, a program that knows less can neither start nor join.
+    /// Default: 0, for all commands.
+    pub fn app_version(mut self, known: u16, needed_by: fn(&A::Command) -> u16) -> Self {
+        self.settings.app_version = Arc::new(AppVersion::new(known, needed_by));
+        self
+    }
+
+    /// Refuses commands that add data while the state of their group has `bytes` or more, with
+    /// [`WriteError::Refused`](crate::WriteError::Refused). `adds_data` must be false for those that delete, or the
+    /// state could never shrink. Give all nodes the same limit. Default: none.
+    ///
+    /// The leader judges a command before it appends it, by `DiskApp::size` or [`state_size`](Self::state_size).
+    /// Writes that are under way then can take the state beyond the limit. The repetition of a write in a session
+    /// is refused too, so the outcome of its first attempt stays unknown.
+    pub fn state_limit(mut self, bytes: u64, adds_data: fn(&A::Command) -> bool) -> Self {
+        self.machine.settings.limit = Some(StateLimit { bytes, adds_data });
+        self
     }
 
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
@@ -166,9 +230,94 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         A::Query: serde::de::DeserializeOwned,
         A::Answer: serde::Serialize,
     {
-        let state = self.machine.state.clone();
-        self.settings.routes.clients = Some(Box::new(move |node| clients::router(node, Arc::new(state))));
+        let states = self.machine.states.clone();
+        self.settings.routes.clients = Some(Box::new(move |node| clients::router(node, Arc::new(states))));
         self
+    }
+
+    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
+    /// leader when the other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
+    ///
+    /// # Errors
+    /// See [`StartError`]. Nothing is left running.
+    pub async fn start(mut self) -> Result<Node<A>, StartError> {
+        let OfApp { kind, states, settings, .. } = &self.machine;
+        if settings.limit.is_some() && settings.size.is_none() && !kind.measures_itself() {
+            return Err(StartError::Incomplete(
+                "state_limit needs the size of the state: call state_size too".to_owned(),
+            ));
+        }
+        self.settings.states = Some(Sizes::of(states.clone(), settings.limit.clone()));
+        let app_version = self.settings.app_version.clone();
+        if self.settings.env.is_none() {
+            super::check::runtime()?;
+        }
+        let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
+        #[cfg(feature = "sled")]
+        let state_hash_every = self.settings.config.state_hash_every;
+        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        let id = match &self.machine.place {
+            #[cfg(feature = "sled")]
+            Storage::Directory { options, .. } => options.node_id,
+            Storage::Store(store) => store.identity.identity().replica.node_id,
+        };
+        let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
+            let OfApp { kind, state, states, settings, jobs, place } = app;
+            let store = place.open().await?;
+            let context = Arc::new(Context {
+                settings,
+                known_app_version: app_version.known(),
+                #[cfg(feature = "sled")]
+                env: env.clone(),
+                #[cfg(feature = "sled")]
+                state_hash_every,
+                #[cfg(feature = "sled")]
+                disk: store.disk.clone(),
+                #[cfg(feature = "sled")]
+                store: store.sled.clone(),
+            });
+            let Store { identity, log, snapshots, groups, disk, dir, .. } = store;
+            let state_machine = kind.machine(&context, 0, state, snapshots);
+            let groups =
+                groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
+            let jobs = (!jobs.is_empty()).then_some(Jobs { jobs, states, app_version, env });
+            let on_start =
+                jobs.map(|jobs| Arc::new(move |group, raft: &_| jobs.watch(group, raft)) as OnStart<_>);
+            Ok(OfParts { identity, log, state_machine, groups, on_start, disk, dir })
+        });
+        Ok(Node::of(node.await?, state, states))
+    }
+}
+
+impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
+    /// Passes handles and settings of the program to each state, with the number of its group: to a new one, and
+    /// to one that was restored, before any command or query. Mark their fields with `#[serde(skip)]`. A setting
+    /// that changes what a command does must be a command itself, or the nodes would differ.
+    pub fn attach(mut self, attach: impl Fn(&mut A, u64) + Send + Sync + 'static) -> Self {
+        self.machine.settings.attach = Some(Box::new(attach));
+        self
+    }
+
+    /// Tells the node the size of a state in bytes, for its metrics and for the [limit](Self::state_limit). It is
+    /// called after each batch of commands, so keep the number in the state.
+    pub fn state_size(mut self, size: fn(&A) -> u64) -> Self {
+        self.machine.settings.size = Some(size);
+        self
+    }
+
+    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the
+    /// id and address of the node that asks. If it returns an error, that node is told the reason, and asks
+    /// again later. By default, every node is admitted. Give all nodes the same condition. No command is
+    /// applied while it runs.
+    pub fn admit_if(
+        self,
+        condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        let state = SharedApp::of(self.machine.state.clone());
+        self.condition(move |id, address| match state.read_soon() {
+            Some(state) => condition(&state, id, address),
+            None => Err("the leader is busy with a slow command".to_owned()),
+        })
     }
 
     /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while
@@ -178,7 +327,7 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         mut self,
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,
     ) -> Self {
-        let state = self.machine.state.clone();
+        let state = SharedApp::of(self.machine.state.clone());
         let last = Mutex::new(Map::new());
         self.settings.details = Arc::new(move || {
             let fresh = state.read_soon().map(|state| details(&state));
@@ -189,26 +338,5 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             last.clone()
         });
         self
-    }
-
-    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
-    /// leader when the other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
-    ///
-    /// # Errors
-    /// See [`StartError`]. Nothing is left running.
-    pub async fn start(self) -> Result<Node<A>, StartError> {
-        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
-        let id = match &self.machine.place {
-            #[cfg(feature = "sled")]
-            Storage::Directory { options, .. } => options.node_id,
-            Storage::Store(store) => store.identity.identity().replica.node_id,
-        };
-        let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
-            let Store { identity, log, snapshots, groups, disk, dir } = app.place.open().await?;
-            let state_machine = Box::new(AppMachine::new(app.state, snapshots));
-            let groups = groups.map(|store| GroupParts { store, state_machines: app.states.machines() });
-            Ok(OfParts { identity, log, state_machine, groups, disk, dir })
-        });
-        Ok(Node::of(node.await?, state, states))
     }
 }

@@ -35,7 +35,15 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         log: Arc<dyn RaftLogStorage<C>>,
         state_machine: Box<dyn RaftStateMachine<C>>,
     ) -> Self {
-        Self::new(OfParts { identity, log, state_machine, groups: None, disk: Arc::new(|| None), dir: None })
+        Self::new(OfParts {
+            identity,
+            log,
+            state_machine,
+            groups: None,
+            on_start: None,
+            disk: Arc::new(|| None),
+            dir: None,
+        })
     }
 
     /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes

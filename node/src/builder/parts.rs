@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, RaftStateMachine};
-use openraft_multi::StateMachines;
+use openraft_multi::{OnStart, StateMachines};
 
 use crate::observe::report::DiskCounters;
 use crate::parts::NodeTypeConfig;
@@ -15,6 +15,8 @@ pub struct OfParts<C: NodeTypeConfig> {
     pub(super) log: Arc<dyn RaftLogStorage<C>>,
     pub(super) state_machine: Box<dyn RaftStateMachine<C>>,
     pub(super) groups: Option<GroupParts<C>>,
+    /// For the replicas of all groups.
+    pub(super) on_start: Option<OnStart<C>>,
     pub(super) disk: DiskCounters,
     /// The directory, if the node has opened its store itself.
     pub(super) dir: Option<PathBuf>,

@@ -10,6 +10,8 @@ use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, SnapshotL
 use serde_json::Map;
 use tokio::net::TcpListener;
 
+use crate::app::limit::StateSizes;
+use crate::app_version::AppVersion;
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
@@ -42,6 +44,8 @@ pub(super) struct Settings {
     #[cfg(feature = "routes")]
     pub(super) routes: Routes,
     pub(super) details: Details,
+    pub(super) app_version: Arc<AppVersion>,
+    pub(super) states: Option<Arc<dyn StateSizes>>,
     pub(super) probes: ProbePaths,
     pub(super) trusted_origins: Vec<String>,
 }
@@ -70,6 +74,8 @@ impl Settings {
             #[cfg(feature = "routes")]
             routes: Routes::default(),
             details: Arc::new(Map::new),
+            app_version: Arc::default(),
+            states: None,
             probes: ProbePaths::default(),
             trusted_origins: Vec::new(),
         }

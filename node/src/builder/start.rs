@@ -9,7 +9,7 @@ use openraft_adapters::IdentityStore;
 use openraft_core::formation::Formation;
 use openraft_core::join::Admission;
 use openraft_core::{Raft, RaftParts};
-use openraft_multi::{MultiParts, MultiRaft, REST_MS, SharedBudget};
+use openraft_multi::{MultiParts, MultiRaft, OnStart, REST_MS, SharedBudget};
 use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::sync::watch;
 
@@ -19,6 +19,7 @@ use super::parts::{GroupParts, OfParts};
 use super::port::Port;
 use super::settings::Settings;
 use super::starting::{Running, Starting};
+use crate::app_version::Doorman;
 use crate::arrival::versions::Versions;
 use crate::erased::bootstrap::Bootstrap;
 use crate::error::StartError;
@@ -38,7 +39,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     open: impl AsyncFnOnce(M) -> Result<OfParts<C>, StartError>,
 ) -> Result<RaftNode<C>, StartError> {
     let (listeners, addresses) = settings.bind(id).await?;
-    let OfParts { identity, log, state_machine, groups, disk, dir } = open(machine).await?;
+    let OfParts { identity, log, state_machine, groups, on_start, disk, dir } = open(machine).await?;
     let mut starting = Starting::new(id, settings, addresses, identity.identity().cluster_name, dir)?;
     let network = Network::new(&starting.settings, network, &identity, &starting.addresses.list);
     let parts = RaftParts {
@@ -60,6 +61,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
             return Err(error);
         }
     };
+    let groups = groups.map(|groups| (groups, on_start.clone()));
     let groups = start_groups(&mut starting, groups, &network, &identity, &raft, versions.clone()).await?;
     let bootstrap = Arc::new(Bootstrap {
         formation: Arc::new(Formation::new(identity.clone(), starting.founders())),
@@ -69,6 +71,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         network: network.peers.clone(),
     });
     let running = Running {
+        jobs: on_start.map(|on_start| on_start(0, &raft)),
         raft: Arc::new(raft),
         groups: groups.map(|groups| Arc::new(groups) as _),
         bootstrap: bootstrap.clone(),
@@ -132,13 +135,14 @@ async fn serve_early<C: NodeTypeConfig>(
 /// Starts the replicas of the other groups, if the node can have any. `raft` is its replica of the group 0.
 async fn start_groups<C: NodeTypeConfig>(
     starting: &mut Starting,
-    groups: Option<GroupParts<C>>,
+    groups: Option<(GroupParts<C>, Option<OnStart<C>>)>,
     network: &Network<C>,
     identity: &Arc<dyn IdentityStore<C>>,
     raft: &Raft<C>,
     versions: Arc<Versions>,
 ) -> Result<Option<MultiRaft<C>>, StartError> {
-    let Some((GroupParts { store, state_machines }, http)) = groups.zip(network.http.clone()) else {
+    let Some(((GroupParts { store, state_machines }, on_start), http)) = groups.zip(network.http.clone())
+    else {
         return Ok(None);
     };
     let (address, mailboxes) = (starting.me(), Arc::new(network.slot.clone()));
@@ -148,6 +152,7 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.config.rest_ms =
         parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
     parts.env = starting.env.clone();
+    parts.on_start = on_start;
     parts.spread_leaders = starting.settings.spread_leaders;
     let dials = starting.dials.clone();
     parts.undialled = Arc::new(move || dials.lock().undialled());
@@ -195,7 +200,7 @@ fn serve<C: NodeTypeConfig>(
         identity: bootstrap.identity.clone(),
         raft: slot.clone(),
         formation: bootstrap.formation.clone(),
-        join: bootstrap.admission.clone(),
+        join: Arc::new(Doorman { node: Arc::downgrade(node), admission: bootstrap.admission.clone() }),
         app,
         limits: starting.settings.limits.clone(),
     };

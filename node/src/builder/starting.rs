@@ -23,6 +23,7 @@ use super::early::StartupAnswers;
 use super::network::AnyNetwork;
 use super::port::Port;
 use super::settings::Settings;
+use crate::app_version::stop_when_too_old;
 use crate::arrival::rejoining::{RejoinNote, Rejoining};
 use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
@@ -68,6 +69,7 @@ pub(super) struct Running {
     pub(super) bootstrap: Arc<dyn AnyBootstrap>,
     pub(super) network: AnyNetwork,
     pub(super) disk: DiskCounters,
+    pub(super) jobs: Option<Box<dyn Send + Sync>>,
     pub(super) versions: Arc<Versions>,
     pub(super) token: Arc<TokenRequirement>,
 }
@@ -134,7 +136,7 @@ impl Starting {
     /// is what its log says.
     ///
     /// # Errors
-    /// If the cluster requires the token, and this node has none.
+    /// If the cluster requires the token, and this node has none. If this program is too old for the cluster.
     pub(super) fn versions_and_token(
         &self,
         raft: &dyn AnyRaft,
@@ -149,6 +151,8 @@ impl Starting {
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });
         }
+        let too_old = |fatal: Fatal| StartError::Node { id: self.id, reason: fatal.to_string() };
+        self.settings.app_version.follow(raft).map_err(too_old)?;
         Ok((versions, token))
     }
 
@@ -158,12 +162,13 @@ impl Starting {
         let (dialer, budget) = (running.network.dialer.clone(), OrderBudget::of(&self.settings.config));
         let forwarder = Forwarder::new(self.env.clone(), dialer, self.settings.token.clone(), budget);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
-        let Running { raft, groups, bootstrap, network, disk, versions, token } = running;
+        let Running { raft, groups, bootstrap, network, disk, jobs, versions, token } = running;
         let counters = Counters::new();
         let open = OpenParts {
             bootstrap,
             arriving: task,
             _leaders: counters.watch_leaders(&*raft),
+            _jobs: jobs,
             groups,
             token_network: network.with_token,
             server: None,
@@ -180,6 +185,8 @@ impl Starting {
             tls: self.settings.tls.clone(),
             transfers: network.transfers,
             disk,
+            app_version: self.settings.app_version.clone(),
+            states: self.settings.states.clone(),
             forwarder,
             dials: self.dials.clone(),
             gate: self.gate.clone(),
@@ -256,13 +263,14 @@ impl Starting {
         Port::Running(NodeService::new(node, rest))
     }
 
-    /// Starts the task that enforces the token, and then that of the server, which runs `serving`.
+    /// Starts the task that enforces the token and the version of the application, and then that of the server, which runs `serving`.
     pub(super) fn serve(self, node: &Arc<Replica>, demand: DemandToken, serving: BoxFuture<'static, ()>) {
         let Self { id, settings, addresses, env, .. } = self;
-        match settings.token {
-            Some(_) => env.spawn("token", enforcement::demand_when_required(node, demand)),
-            None => env.spawn("token", enforcement::stop_when_required(node)),
+        let token = match settings.token {
+            Some(_) => enforcement::demand_when_required(node, demand).boxed(),
+            None => enforcement::stop_when_required(node).boxed(),
         };
+        env.spawn("enforcement", futures::future::join(token, stop_when_too_old(node)).map(drop));
         let (report, ended) = oneshot::channel();
         let serving = or_end(node.raft.clone(), "the server", serving);
         let task = env.spawn("server", async move {

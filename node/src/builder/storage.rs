@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[cfg(feature = "sled")]
 use openraft_adapters::system::{process_id, thread::spawn_blocking};
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, SnapshotStore};
-use openraft_client::App;
+use openraft_client::Protocol;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
@@ -23,7 +23,7 @@ use crate::observe::report::DiskStatus;
 use crate::parts::{GROUP, NodeTypeConfig};
 
 /// Where an application's node stores its data.
-pub(super) enum Storage<A: App> {
+pub(super) enum Storage<A: Protocol> {
     #[cfg(feature = "sled")]
     Directory {
         dir: PathBuf,
@@ -32,16 +32,19 @@ pub(super) enum Storage<A: App> {
     Store(Store<A>),
 }
 
-pub(super) struct Store<A: App> {
+pub(super) struct Store<A: Protocol> {
     pub(super) identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
     pub(super) log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
     pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     pub(super) groups: Option<Arc<dyn GroupStore<NodeTypes<A>>>>,
     pub(super) disk: DiskCounters,
     pub(super) dir: Option<PathBuf>,
+    /// The whole store, if it is in a directory.
+    #[cfg(feature = "sled")]
+    pub(super) sled: std::sync::Weak<SledStore<NodeTypes<A>>>,
 }
 
-impl<A: App> Storage<A> {
+impl<A: Protocol> Storage<A> {
     pub(super) async fn open(self) -> Result<Store<A>, StartError> {
         match self {
             #[cfg(feature = "sled")]
@@ -52,7 +55,7 @@ impl<A: App> Storage<A> {
 }
 
 #[cfg(feature = "sled")]
-async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
+async fn open<A: Protocol>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A>, StartError> {
     let path = dir.clone();
     let opened = spawn_blocking(move || open_store(&path, options)).await;
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
@@ -77,6 +80,7 @@ async fn open<A: App>(dir: PathBuf, options: SledOptions<u64>) -> Result<Store<A
         log: store.log(GROUP),
         snapshots: Arc::new(store.snapshots(GROUP)),
         groups: Some(store.clone()),
+        sled: Arc::downgrade(&store),
         identity: store,
         dir: Some(dir),
     })

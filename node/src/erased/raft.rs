@@ -37,6 +37,8 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn requires_token(&self) -> bool;
     fn write_times(&self) -> WriteTimes;
     fn snapshot_failure(&self) -> Option<SnapshotFailure>;
+    fn has_state_on_disk(&self) -> bool;
+    fn state_loss(&self) -> Option<StorageError>;
     fn reserve(&self, bytes: u64) -> Result<Reservation, String>;
     fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>);
 
@@ -84,6 +86,11 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
         required: bool,
         preconditions: Vec<ChangePrecondition<u64>>,
     ) -> Result<LogId<u64>, ChangeError>;
+    async fn raise_app_version(
+        &self,
+        to: u16,
+        preconditions: Vec<ChangePrecondition<u64>>,
+    ) -> Result<LogId<u64>, ChangeError>;
     async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
@@ -112,6 +119,14 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     fn snapshot_failure(&self) -> Option<SnapshotFailure> {
         Raft::snapshot_failure(self)
+    }
+
+    fn has_state_on_disk(&self) -> bool {
+        Raft::has_state_on_disk(self)
+    }
+
+    fn state_loss(&self) -> Option<StorageError> {
+        Raft::state_loss(self)
     }
 
     fn reserve(&self, bytes: u64) -> Result<Reservation, String> {
@@ -218,6 +233,14 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Ok(Raft::set_token_required(self, required, preconditions).await?)
     }
 
+    async fn raise_app_version(
+        &self,
+        to: u16,
+        preconditions: Vec<ChangePrecondition<u64>>,
+    ) -> Result<LogId<u64>, ChangeError> {
+        Ok(Raft::raise_app_version(self, to, preconditions).await?)
+    }
+
     async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>> {
         Ok(Raft::transfer_leader(self, to).await?)
     }
@@ -259,7 +282,7 @@ impl dyn AnyRaft {
     }
 }
 
-fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
+pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
     match error {
         WriteError::NotLeader(_) | WriteError::NotProposedInTime => Outcome::NotTaken(error.to_string()),
         WriteError::Overloaded { .. } => Outcome::Overloaded(error.to_string()),

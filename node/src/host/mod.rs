@@ -19,6 +19,8 @@ use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
+use crate::app::limit::StateSizes;
+use crate::app_version::AppVersion;
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
 use crate::dials::knowledge::Dials;
@@ -53,6 +55,9 @@ pub(crate) struct Host {
     pub(crate) transfers: SnapshotTransfers,
     /// What the node has written to its disk.
     pub(crate) disk: DiskCounters,
+    /// `None` if the state machine is the program's own.
+    pub(crate) states: Option<Arc<dyn StateSizes>>,
+    pub(crate) app_version: Arc<AppVersion>,
     pub(crate) forwarder: Forwarder,
     /// Who could connect to whom.
     pub(crate) dials: Dials,
@@ -89,6 +94,8 @@ pub(crate) struct OpenParts {
     pub(crate) arriving: TaskHandle,
     /// Counts the changes of the leader.
     pub(crate) _leaders: Box<dyn Send>,
+    /// Runs the application's jobs while this node leads the group 0.
+    pub(crate) _jobs: Option<Box<dyn Send + Sync>>,
     /// `None` if the node can have only its own group.
     pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) token_network: TokenNetwork,
@@ -179,7 +186,8 @@ impl Host {
     /// Why the node has stopped itself, if it has.
     pub(crate) fn own_cause(&self) -> Option<Fatal> {
         let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
-        replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken))
+        let stopped = replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken));
+        stopped.or_else(|| self.app_version.cause_of_stop())
     }
 }
 

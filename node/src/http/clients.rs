@@ -14,13 +14,15 @@ use bytes::Bytes;
 use openraft_adapters::ClientSession;
 use openraft_client::api::{LEADER_HEADER, POSTCARD};
 use openraft_client::shared::values;
-use openraft_client::{App, Consistency, ReadError, WriteError};
+use openraft_client::{Consistency, Protocol, ReadError, WriteError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
-use crate::app::shared::SharedApp;
+use super::deadline;
+use crate::app::groups::GroupStates;
+use crate::app::state::SharedState;
 use crate::app::types::NodeTypes;
 use crate::host::replica::Replica;
 
@@ -43,10 +45,26 @@ pub(crate) trait ServedApp: Send + Sync {
         consistency: Consistency,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
+
+    /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is.
+    async fn applied(&self, node: &Replica, index: u64) -> Result<u64, AdminError>;
+}
+
+/// The longest time for which `/applied` waits for an entry. It waits at most half of the client's time, so that
+/// the client can still ask another node.
+const LONG_POLL_MS: u64 = 60_000;
+
+impl<A: Protocol> GroupStates<A> {
+    /// The state of `node`, if it can be read.
+    fn readable(&self, node: &Replica) -> Result<SharedState<A>, AdminError> {
+        let group = node.group().unwrap_or(0);
+        let state = self.get(group).ok_or_else(|| no_replica(group))?;
+        state.check().map(|()| state).map_err(|error| read_failed(node, &error))
+    }
 }
 
 #[async_trait]
-impl<A: App> ServedApp for SharedApp<A>
+impl<A: Protocol> ServedApp for GroupStates<A>
 where
     A::Query: DeserializeOwned,
     A::Answer: Serialize,
@@ -77,22 +95,62 @@ where
     ) -> Result<Vec<u8>, AdminError> {
         let query: A::Query = form.decode(&body)?;
         drop(body);
+        let state = self.readable(node)?;
         node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
-        let answer = self.query(query).await;
+        let answer = state.query(query).await.map_err(|error| read_failed(node, &error))?;
         form.encode(&answer).map_err(|cause| {
             AdminError::new(AdminErrorCode::Refused, format!("the answer cannot be encoded: {cause}"))
         })
     }
+
+    async fn applied(&self, node: &Replica, index: u64) -> Result<u64, AdminError> {
+        let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
+        let waiting = node.await_applied(state.gauges(), index.saturating_add(1));
+        let applied = match node.host.env.timeout(within, waiting).await {
+            Ok(applied) => applied,
+            // "Nothing new" must not come from a node that is cut off.
+            Err(_) => {
+                node.confirmed(Consistency::Linearizable).await.map(|_| state.gauges().applied().unwrap_or(0))
+            }
+        };
+        applied.map_err(|error| read_failed(node, &error))
+    }
+}
+
+fn no_replica(group: u64) -> AdminError {
+    AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of the group {group}"))
+}
+
+/// The replica that a request names. The first value keeps the node alive.
+fn replica(weak: &WeakNode, group: Option<u64>) -> Result<(Arc<Replica>, Arc<Replica>), AdminError> {
+    let node = weak.node()?;
+    let replica = match group.filter(|group| *group != 0) {
+        Some(group) => Arc::new(Replica::of_group(&node.host, group).ok_or_else(|| no_replica(group))?),
+        None => node.clone(),
+    };
+    Ok((node, replica))
+}
+
+/// Decodes the query string. `usage` says what it may have besides the group.
+fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
+    Query::try_from_uri(uri).map(|Query(query)| query).map_err(|_| not_understood(uri, usage))
+}
+
+fn not_understood(uri: &Uri, usage: &str) -> AdminError {
+    let query = uri.query().unwrap_or_default();
+    let message = format!("the query `{query}` is not understood; use {usage}; group=N names a group");
+    AdminError::new(AdminErrorCode::BadQuery, message)
 }
 
 type Serving = State<(WeakNode, Arc<dyn ServedApp>)>;
 
-/// `/session`, `/write` and `/read`. They do not keep the node alive.
+/// `/session`, `/write`, `/read` and `/applied`. They do not keep the node alive.
 pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
     Router::new()
         .route("/session", post(open_session))
         .route("/write", post(write))
         .route("/read", post(read))
+        .route("/applied", post(applied))
         .with_state((WeakNode::of(node), app))
 }
 
@@ -154,8 +212,19 @@ struct SessionAnswer {
     session: String,
 }
 
-async fn open_session(State((weak, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
-    let (node, form) = (weak.node()?, Encoding::of(&headers));
+/// The query string of `/session`.
+#[derive(Debug, Deserialize)]
+struct SessionQuery {
+    group: Option<u64>,
+}
+
+async fn open_session(
+    State((weak, _)): Serving,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, AdminError> {
+    let SessionQuery { group } = query(&uri, "none for the group 0")?;
+    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
     let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
     let encoded = form.encode(&SessionAnswer { session: format!("{:032x}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
@@ -167,27 +236,22 @@ async fn open_session(State((weak, _)): Serving, headers: HeaderMap) -> Result<R
 struct WriteQuery {
     session: Option<String>,
     number: Option<u64>,
+    group: Option<u64>,
 }
 
-/// The session in the query of a write, if there is one, and the number of the write in it.
-fn session(uri: &Uri) -> Result<Option<ClientSession>, AdminError> {
-    let asked = Query::try_from_uri(uri).map(|Query(WriteQuery { session, number })| (session, number));
-    let session = match asked {
-        Ok((None, None)) => return Ok(None),
-        Ok((Some(session), Some(sequence @ 1..))) => u128::from_str_radix(&session, 16)
+/// The group in the query of a write, and its session with the number of the write in it, if there is one.
+fn session(uri: &Uri) -> Result<(Option<u64>, Option<ClientSession>), AdminError> {
+    let usage = "?session=SESSION&number=N, with a session from POST session and the number of the write in it, from 1 on";
+    let WriteQuery { session, number, group } = query(uri, usage)?;
+    let session = match (session, number) {
+        (None, None) => return Ok((group, None)),
+        (Some(session), Some(sequence @ 1..)) => u128::from_str_radix(&session, 16)
             .ok()
             .filter(|client_id| *client_id != ClientSession::TIME)
             .map(|client_id| ClientSession { client_id, sequence }),
         _ => None,
     };
-    session.map(Some).ok_or_else(|| {
-        let query = uri.query().unwrap_or_default();
-        let message = format!(
-            "the query `{query}` is not understood; use ?session=SESSION&number=N, with a session from POST session and \
-             the number of the write in it, from 1 on"
-        );
-        AdminError::new(AdminErrorCode::BadQuery, message)
-    })
+    session.map(|session| (group, Some(session))).ok_or_else(|| not_understood(uri, usage))
 }
 
 fn write_failed(node: &Replica, error: WriteError) -> AdminError {
@@ -200,7 +264,8 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form, session) = (weak.node()?, Encoding::of(&headers), session(&uri)?);
+    let (group, session) = session(&uri)?;
+    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
     let body = whole(&node, body).await?;
     let reply = app.write(&node, form, session, body).await?;
     Ok(form.answer(&node, reply))
@@ -212,21 +277,18 @@ async fn write(
 struct ReadQuery {
     #[serde(default)]
     consistency: Option<String>,
+    group: Option<u64>,
 }
 
-fn consistency(uri: &Uri) -> Result<Consistency, AdminError> {
-    let asked = Query::try_from_uri(uri).map(|Query(ReadQuery { consistency })| consistency);
-    match asked.as_ref().map(|asked| asked.as_deref()) {
-        Ok(None | Some("linearizable")) => Ok(Consistency::Linearizable),
-        Ok(Some("lease")) => Ok(Consistency::Lease),
-        Ok(Some("stale")) => Ok(Consistency::Stale),
-        _ => {
-            let query = uri.query().unwrap_or_default();
-            let message = format!(
-                "the query `{query}` is not understood; use ?consistency=linearizable, lease or stale"
-            );
-            Err(AdminError::new(AdminErrorCode::BadQuery, message))
-        }
+/// The group and the consistency in the query of a read.
+fn consistency(uri: &Uri) -> Result<(Option<u64>, Consistency), AdminError> {
+    let usage = "?consistency=linearizable, lease or stale";
+    let ReadQuery { consistency, group } = query(uri, usage)?;
+    match consistency.as_deref() {
+        None | Some("linearizable") => Ok((group, Consistency::Linearizable)),
+        Some("lease") => Ok((group, Consistency::Lease)),
+        Some("stale") => Ok((group, Consistency::Stale)),
+        _ => Err(not_understood(uri, usage)),
     }
 }
 
@@ -245,10 +307,26 @@ async fn read(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (node, form, consistency) = (weak.node()?, Encoding::of(&headers), consistency(&uri)?);
+    let (group, consistency) = consistency(&uri)?;
+    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
     let body = whole(&node, body).await?;
     let answer = app.read(&node, form, consistency, body).await?;
     Ok(form.answer(&node, answer))
+}
+
+/// The query string of `/applied`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AppliedQuery {
+    beyond: u64,
+    group: Option<u64>,
+}
+
+async fn applied(State((weak, app)): Serving, uri: Uri, headers: HeaderMap) -> Result<Response, AdminError> {
+    let AppliedQuery { beyond, group } = query(&uri, "?beyond=INDEX")?;
+    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
+    let encoded = form.encode(&app.applied(&node, beyond).await?);
+    Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
 #[cfg(test)]

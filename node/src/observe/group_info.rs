@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::erased::groups::{AnyGroupReplica, AnyGroupStatus};
 use crate::host::replica::Replica;
 use crate::members::misfit;
+use crate::observe::reasons::waits_for_state;
 use crate::observe::status::role_of;
 
 /// The status of a node's replica of a group.
@@ -63,7 +64,10 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
     let voters = membership.voter_ids();
     let (role, waiting_for) = match failure {
         Some(cause) => ("failed", cause.to_string()),
-        None => (role_of(&metrics), misfit::advice(&metrics, Some(group)).unwrap_or_default()),
+        None => {
+            let awaited = misfit::advice(&metrics, Some(group)).or_else(|| waits_for_state(&*raft));
+            (role_of(&metrics), awaited.unwrap_or_default())
+        }
     };
     GroupInfo {
         term: metrics.vote.term,

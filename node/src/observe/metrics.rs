@@ -192,6 +192,7 @@ impl Replica {
         );
         let help = "Damaged entries of the log that were replaced by those of other nodes";
         shown.counter("repaired_entries", help, metrics.repaired_entries);
+        self.show_states(&mut shown);
         let groups = self.group_list();
         shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
         let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
@@ -217,5 +218,22 @@ impl Replica {
         let mut text = String::new();
         prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
         text
+    }
+
+    fn show_states(&self, shown: &mut Exposition) {
+        let groups = self.raft.has_state_on_disk().then(|| self.host.running_groups().map(|(_, raft)| raft));
+        let replicas = groups.into_iter().flatten().chain([self.raft.clone()]);
+        let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
+        shown.gauge("states_lost", "The replicas that wait for the state of another member", lost);
+        let states = self.host.states.as_ref();
+        let sizes = states.map(|states| states.sizes()).unwrap_or_default();
+        shown.gauge("state_bytes", "The size of the states of all groups, or 0", sizes.iter().sum::<u64>());
+        shown.gauge(
+            "state_largest_bytes",
+            "The size of the largest one, or 0",
+            sizes.into_iter().max().unwrap_or(0),
+        );
+        let limit = states.and_then(|states| states.limit()).unwrap_or(0);
+        shown.gauge("state_limit_bytes", "A state of this size takes no more data; 0 without a limit", limit);
     }
 }

@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{Fatal, ReadPolicy};
 
+use super::reasons::waits_for_state;
 use super::report::DiskStatus;
 use crate::erased::error::{CallError, TooManyReads};
 use crate::erased::metrics::Metrics;
@@ -67,6 +68,9 @@ impl Replica {
         }
         if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
             return Some(reason);
+        }
+        if let Some(awaited) = waits_for_state(&*self.raft) {
+            return Some(format!("the node waits {awaited}"));
         }
         if metrics.current_leader.is_none() {
             return Some(self.why_no_leader());

@@ -6,8 +6,14 @@ use openraft_adapters::NetworkError;
 use openraft_multi::Standing;
 
 use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::members::misfit::{self, Unfit, advice_for_groups};
+
+/// What a replica waits for while its state on disk is lost.
+pub(super) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
+    raft.state_loss().map(|cause| format!("for the state of another member, because {cause}"))
+}
 
 impl Replica {
     /// Why this node takes no part in its cluster or group, if it does not, and what to do.

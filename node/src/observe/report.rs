@@ -143,7 +143,7 @@ pub struct TransferStatus {
     pub snapshot: String,
     /// How many bytes were sent or have arrived.
     pub bytes: u64,
-    /// The length of the snapshot in bytes.
+    /// The length of the snapshot in bytes. 0 if it is made while it is sent.
     pub length: u64,
     /// How often the connection broke.
     pub breaks: u64,

@@ -8,6 +8,7 @@ use openraft_core::ServerState;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
+use super::reasons::waits_for_state;
 use super::report::{DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::arrival::waiting::Waiting;
 use crate::erased::metrics::Metrics;
@@ -85,8 +86,10 @@ impl Replica {
             details: self.own().map(|own| (own.details)()).unwrap_or_default(),
             ..NodeStatus::default()
         };
+        host.app_version.add_to_status(&mut status.details);
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
         status.waiting_for.extend(self.waits_for_snapshots());
+        status.waiting_for.extend(waits_for_state(&*self.raft));
         match self.own() {
             Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
             None => status.waiting_for.extend(self.why_cut_off(&metrics)),

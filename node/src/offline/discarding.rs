@@ -11,7 +11,7 @@ use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, flushed};
 use openraft_engine::{BasicNode, LogIdOptionExt};
-use openraft_storage_sled::{SledOptions, SledStore};
+use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
 use super::files::{remove, sync_dir};
 use crate::app::pipe::CHUNK_BYTES;
@@ -68,7 +68,15 @@ impl<C: NodeTypeConfig> Copying<C> {
             SledStore::<C>::open(&path, options).map_err(not_written)
         });
         let store = store.await?;
-        let copied = self.copy_to(&store, node).await;
+        let copied = async {
+            let state = StatePlace::new(&dir, group);
+            let has_state = fs::exists(&state.dir());
+            if has_state {
+                self.copy_state(state, StatePlace::new(&partial, GROUP)).await?;
+            }
+            self.copy_to(&store, node, has_state).await
+        };
+        let copied = copied.await;
         on_disk(move || {
             drop(store);
             let kept = copied.and_then(|()| give_name(&dir, &partial, group).map_err(not_written));
@@ -78,11 +86,29 @@ impl<C: NodeTypeConfig> Copying<C> {
         .await
     }
 
-    async fn copy_to(&self, store: &SledStore<C>, node: BasicNode) -> Result<(), String> {
+    async fn copy_state(&self, from: StatePlace, to: StatePlace) -> Result<(), String> {
+        match on_disk(move || from.copy_to(&to).map_err(not_written)).await? {
+            0 => Ok(()),
+            blocks => {
+                self.unreadable("its state on disk", format!("the disk fails at {blocks} of its blocks"))
+            }
+        }
+    }
+
+    async fn copy_to(&self, store: &SledStore<C>, node: BasicNode, has_state: bool) -> Result<(), String> {
         if let Some(snapshot) = self.snapshots.current() {
             self.copy_snapshot(snapshot, store).await?;
         }
         self.copy_log(&*store.log(GROUP)).await?;
+        let end_of =
+            async |log: &dyn RaftLogStorage<C>| log.log_state().await.ok().map(|state| state.last_log_id);
+        if has_state && end_of(&*store.log(GROUP)).await != end_of(&*self.log).await {
+            // The first entry of a new cluster would take the place of one that the state may have.
+            tracing::warn!(
+                "the copy of the replica starts only after `recover` of the application's own command line"
+            );
+            return store.mark_set_back().await.map_err(not_written);
+        }
         // A replica that was still joining has no membership.
         if !store.membership(GROUP).await.map_err(not_written)?.membership.is_empty() {
             store.found_new_cluster(node).await.map_err(not_written)?;

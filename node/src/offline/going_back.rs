@@ -14,8 +14,8 @@ use crate::arrival::versions::record::VersionRecord;
 /// lost. The node can return to this release at any time: it changes the directory again when it starts.
 ///
 /// # Errors
-/// If no earlier release knows the version of the cluster, the store is set back or contradicted, the
-/// directory is in use, or something cannot be read or written. Then this release can still use the
+/// If no earlier release knows the version of the cluster, the store is set back or contradicted, the state
+/// is on disk, the directory is in use, or something cannot be read or written. Then this release can still use the
 /// directory.
 ///
 /// # Cancellation

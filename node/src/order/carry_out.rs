@@ -14,6 +14,7 @@ use openraft_engine::{
 use super::changed::changed;
 use super::message::{Changed, Order, Outcome, Proposal, VoterCheck};
 use super::require_token;
+use crate::app_version;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
@@ -24,10 +25,11 @@ use crate::members::sets::named;
 const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
 const SILENCE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Carries `order` out here, if this node leads, in about `within`.
+/// Carries `order` out here, if this node leads `group`, in about `within`.
 pub(crate) async fn carry_out(
     raft: &dyn AnyRaft,
     host: &Host,
+    group: u64,
     order: Order<Proposal>,
     within: Duration,
 ) -> Outcome {
@@ -35,6 +37,25 @@ pub(crate) async fn carry_out(
     if let Some(fatal) = raft.end_cause() {
         // The core has not seen the order, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
+    }
+    let (mut needed, mut within) = (0, within);
+    if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
+        if let Some(Err(reason)) = host.states.as_ref().map(|states| states.admit(group, data)) {
+            return Outcome::Refused(reason);
+        }
+        needed = host.app_version.needed_by(data.as_any());
+    }
+    if needed > 0 {
+        let begun = env.now();
+        match env.timeout(within, host.app_version.admit(raft, needed).boxed()).await {
+            Ok(Ok(())) => within = within.saturating_sub(env.now().since(begun)),
+            Ok(Err(refusal)) => return refusal,
+            Err(_) => {
+                return Outcome::NotTaken(
+                    "the group is still raising the version of the application".to_owned(),
+                );
+            }
+        }
     }
     match order {
         Order::Write(data) => write(raft, host, None, data, within).await,
@@ -55,6 +76,7 @@ pub(crate) async fn carry_out(
         Order::SetTokenRequired(required) => {
             require_token::carry_out(raft, host, required, within).boxed().await
         }
+        Order::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
         Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),

@@ -82,6 +82,9 @@ pub(crate) enum Order<D = ()> {
     ChangeIf { change: MembershipChange<u64, BasicNode>, force: bool, membership: LogId<u64> },
     /// Sets whether nodes demand the token from each other. Releases 0.1.0 and 0.2.0 refuse it.
     SetTokenRequired(bool),
+    /// A greater version of the application: the one named, or the one that the leader's program knows. Answered
+    /// with the version that the cluster has then. Releases 0.1.0 and 0.2.0 refuse it.
+    RaiseAppVersion(Option<u16>),
 }
 
 /// A proposal of the application's type.
@@ -89,6 +92,10 @@ pub(crate) enum Order<D = ()> {
 pub(crate) struct Proposal(Box<dyn Any + Send>);
 
 impl Proposal {
+    pub(crate) fn as_any(&self) -> &dyn Any {
+        &*self.0
+    }
+
     pub(crate) fn into_inner<D: 'static>(self) -> D {
         *self.0.downcast().expect("a proposal is written to a replica of its own type")
     }
@@ -146,6 +153,7 @@ impl<D> Order<D> {
             Self::OpenSession(client_id) => Order::OpenSession(client_id),
             Self::IsRemoved(replica) => Order::IsRemoved(replica),
             Self::SetTokenRequired(required) => Order::SetTokenRequired(required),
+            Self::RaiseAppVersion(to) => Order::RaiseAppVersion(to),
         }
     }
 

@@ -6,7 +6,7 @@
 
 pub(crate) mod budget;
 mod carry_out;
-mod changed;
+pub(crate) mod changed;
 pub(crate) mod forward;
 pub(crate) mod message;
 pub(crate) mod receive;

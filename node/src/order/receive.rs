@@ -53,10 +53,10 @@ pub(crate) async fn take_order(
 /// Passes the order in `body` to the replica of `group`, or of the node's own group.
 async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: &[u8]) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
-        None => check_and_carry_out(&node.host, &*node.raft, node.cluster_id(), caller, body).await,
+        None => check_and_carry_out(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
         Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
             Some(replica) => {
-                check_and_carry_out(&node.host, &*replica.raft, replica.group_id, caller, body).await
+                check_and_carry_out(&node.host, &*replica.raft, group, replica.group_id, caller, body).await
             }
             None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
         },
@@ -69,6 +69,7 @@ async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: 
 async fn check_and_carry_out(
     host: &Host,
     raft: &dyn AnyRaft,
+    group: u64,
     cluster_id: Option<ClusterId>,
     caller: &Caller,
     body: &[u8],
@@ -98,7 +99,7 @@ async fn check_and_carry_out(
                 tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
             }
             let within = Duration::from_millis(address.within_ms);
-            carry_out(raft, host, order, within).await
+            carry_out(raft, host, group, order, within).await
         }
         Err(cause) => not_understood(cause),
     }

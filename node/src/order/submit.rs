@@ -29,6 +29,11 @@ impl Replica {
         session: Option<ClientSession>,
         data: C::D,
     ) -> Result<WriteReply<C>, WriteError> {
+        if let needed @ 1.. = self.host.app_version.needed_by(&data)
+            && let Err(refusal) = Box::pin(self.host.app_version.let_pass(&self.host.env, needed)).await
+        {
+            refusal.into_result()?;
+        }
         let order = match session {
             Some(session) => Order::WriteInSession(session, data),
             None => Order::Write(data),
@@ -111,7 +116,7 @@ impl Replica {
                     reason: format!("it does not decode a second time: {cause}"),
                 })?,
             };
-            return Ok(carry_out(&*self.raft, &self.host, order, within).await);
+            return Ok(carry_out(&*self.raft, &self.host, self.group().unwrap_or(0), order, within).await);
         }
         let (Some(to), Some(target), Some(cluster_id)) =
             (metrics.current_leader, metrics.leader_address(), self.cluster_id())

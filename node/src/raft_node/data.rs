@@ -61,7 +61,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// node.
     ///
     /// # Errors
-    /// Like [`write`](Self::write), [`WriteError::SessionOver`] and [`WriteError::ReplyDropped`].
+    /// Like [`write`](Self::write), [`WriteError::SessionOver`] and [`WriteError::ReplyDropped`]. An error that
+    /// says that nothing was written speaks only of this call, not of an earlier one with the same number.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect until the next one of the session does.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::simulation::{Conditions, Machine, Program, World, sleep};
-use openraft_client::{App, Client};
+use openraft_client::{App, Client, Protocol};
 use openraft_core::{Fatal, ServerState};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
-use crate::{Node, NodeBuilder, NodeTypes, OfApp};
+use crate::{DiskApp, Node, NodeBuilder, NodeTypes, OfApp, Opening, StateError};
 
 const PORT: u16 = 7000;
 /// How often a call that waits looks again.
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
 type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 
-/// A cluster of your [`App`] for tests: real [`Node`]s and [`Client`]s on simulated machines. Needs the feature
+/// A cluster of your [`App`] or [`DiskApp`] for tests: real [`Node`]s and [`Client`]s on simulated machines. Needs the feature
 /// `testing`.
 ///
 /// The nodes run the code that a server runs, with its log store, snapshot files and HTTP/2. But disks and
@@ -61,7 +61,8 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 /// The handle is cheap to clone. An id that it has not seen gets a new machine. Its limits:
 ///
 /// - What your own code does with files, sockets, threads or `tokio::spawn` is not simulated, and outlives a
-///   crash.
+///   crash. The database of a [`DiskApp`] is an exception: it runs in a temporary directory, and is copied to the
+///   simulated disk after each `sync`. So it must be small, and must write no files between two calls.
 /// - Only one thread runs at a time. If `apply` or `query` blocks until the test does something, the test
 ///   hangs.
 /// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them
@@ -73,26 +74,30 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 ///
 /// # Panics
 /// When the last handle is dropped, if a task of a node has panicked.
-pub struct TestCluster<A: App>(Arc<Machines<A>>);
+pub struct TestCluster<A: Protocol>(Arc<Machines<A>>);
 
-struct Machines<A: App> {
+struct Machines<A: Protocol> {
     world: World,
     founders: Vec<(u64, String)>,
+    /// Makes the builder of a node, with its directory.
+    create: Arc<dyn Fn(u64) -> Builder<A> + Send + Sync>,
     build: Build<A>,
     nodes: Mutex<BTreeMap<u64, Place<A>>>,
     clients: Machine,
 }
 
 /// The machine of one node.
-struct Place<A: App> {
+struct Place<A: Protocol> {
     machine: Machine,
     /// Whether the node is started with `join`, and not with the list of the founders.
     joins: bool,
     life: Arc<Life<A>>,
+    /// That of `life`. The machine may run a tool by now.
+    program: Option<Program>,
 }
 
 /// One run of a node's program.
-struct Life<A: App> {
+struct Life<A: Protocol> {
     node: Mutex<Option<Node<A>>>,
     /// Why it has ended by itself.
     cause: Mutex<Option<String>>,
@@ -110,22 +115,19 @@ pub struct NodeDown {
     pub cause: Option<String>,
 }
 
-impl<A: App> Clone for TestCluster<A> {
+impl<A: Protocol> Clone for TestCluster<A> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<A: App> fmt::Debug for TestCluster<A> {
+impl<A: Protocol> fmt::Debug for TestCluster<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("TestCluster").field(&self.ids()).finish()
     }
 }
 
 impl<A: App> TestCluster<A> {
-    /// The directory of each node, on the disk of its machine.
-    pub const DIRECTORY: &str = "/simulated/node";
-
     /// Starts the nodes 1 to `nodes`, which serve clients, and waits until all are ready.
     ///
     /// # Panics
@@ -148,14 +150,7 @@ impl<A: App> TestCluster<A> {
         seed: u64,
         build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
     ) -> Self {
-        let cluster = Self::new(World::new(seed, Conditions::default()), 1..=nodes, build);
-        (1..=nodes).for_each(|id| cluster.launch(id));
-        for id in 1..=nodes {
-            cluster.started(id).await.unwrap_or_else(|down| panic!("{down}"));
-            let ready = cluster.until("ready", || cluster.look(id, |node| node.status().leader).ok()?);
-            ready.await;
-        }
-        cluster
+        Self::new(World::new(seed, Conditions::default()), 1..=nodes, build).launched().await
     }
 
     /// Machines in `world` for the nodes that will form a cluster. Nothing runs yet. For tests that set their
@@ -165,10 +160,52 @@ impl<A: App> TestCluster<A> {
         founders: impl IntoIterator<Item = u64>,
         build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
     ) -> Self {
+        Self::of_builders(world, founders, |id| Node::builder(id, Self::DIRECTORY), build)
+    }
+}
+
+impl<A: DiskApp> TestCluster<A> {
+    /// Like [`start_with`](Self::start_with), for a state on disk. `open` is what [`Node::builder_on_disk`] gets.
+    ///
+    /// # Panics
+    /// Like [`start`](Self::start).
+    pub async fn start_on_disk(
+        nodes: u64,
+        seed: u64,
+        open: impl Fn(&Opening) -> Result<A, StateError> + Clone + Send + Sync + 'static,
+        build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
+    ) -> Self {
+        let create = move |id| Node::builder_on_disk(id, Self::DIRECTORY, open.clone());
+        Self::of_builders(World::new(seed, Conditions::default()), 1..=nodes, create, build).launched().await
+    }
+}
+
+impl<A: Protocol> TestCluster<A> {
+    /// The directory of each node, on the disk of its machine.
+    pub const DIRECTORY: &str = "/simulated/node";
+
+    /// Like [`new`](Self::new), for either kind of state. At each start of a node, `create` makes its builder, for
+    /// the [`DIRECTORY`](Self::DIRECTORY).
+    pub fn of_builders(
+        world: World,
+        founders: impl IntoIterator<Item = u64>,
+        create: impl Fn(u64) -> Builder<A> + Send + Sync + 'static,
+        build: impl Fn(u64, Builder<A>) -> Builder<A> + Send + Sync + 'static,
+    ) -> Self {
         let nodes: BTreeMap<_, _> = founders.into_iter().map(|id| (id, Place::new(&world, false))).collect();
         let founders = nodes.iter().map(|(id, place)| (*id, place.address().to_string())).collect();
         let (build, nodes, clients) = (Arc::new(build), Mutex::new(nodes), world.machine());
-        Self(Arc::new(Machines { world, founders, build, nodes, clients }))
+        Self(Arc::new(Machines { world, founders, create: Arc::new(create), build, nodes, clients }))
+    }
+
+    /// Starts all nodes, and waits until they are ready.
+    async fn launched(self) -> Self {
+        self.ids().into_iter().for_each(|id| self.launch(id));
+        for id in self.ids() {
+            self.started(id).await.unwrap_or_else(|down| panic!("{down}"));
+            self.until("ready", || self.look(id, |node| node.status().leader).ok()?).await;
+        }
+        self
     }
 
     /// A new client that knows the addresses of all nodes. It runs on a machine that no partition affects.
@@ -312,8 +349,10 @@ impl<A: App> TestCluster<A> {
             (place.machine.clone(), place.address().to_string(), place.joins)
         });
         let (founders, build, program) = (self.0.founders.clone(), self.0.build.clone(), machine.start());
+        self.with_place(id, |place| place.program = Some(program.clone()));
+        let create = self.0.create.clone();
         let builder = move || {
-            let builder = Node::<A>::builder(id, Self::DIRECTORY).listen(address.clone());
+            let builder = create(id).listen(address.clone());
             build(id, if joins { builder.join(others.clone()) } else { builder.cluster(founders.clone()) })
         };
         let of_task = program.clone();
@@ -344,8 +383,12 @@ impl<A: App> TestCluster<A> {
     }
 
     fn running(&self, id: u64) -> Result<(Program, Node<A>), NodeDown> {
-        let found =
-            self.with_place(id, |place| Some((place.machine.program()?, place.life.node.lock().clone()?)));
+        let found = self.with_place(id, |place| {
+            Some((
+                place.program.clone().filter(|program| !program.has_ended())?,
+                place.life.node.lock().clone()?,
+            ))
+        });
         found.ok_or_else(|| self.down(id))
     }
 
@@ -358,9 +401,9 @@ impl<A: App> TestCluster<A> {
     }
 }
 
-impl<A: App> Place<A> {
+impl<A: Protocol> Place<A> {
     fn new(world: &World, joins: bool) -> Self {
-        Self { machine: world.machine(), joins, life: Arc::new(Life::new()) }
+        Self { machine: world.machine(), joins, life: Arc::new(Life::new()), program: None }
     }
 
     fn address(&self) -> SocketAddr {
@@ -368,7 +411,7 @@ impl<A: App> Place<A> {
     }
 }
 
-impl<A: App> Life<A> {
+impl<A: Protocol> Life<A> {
     fn new() -> Self {
         Self { node: Mutex::new(None), cause: Mutex::new(None), terminate: Notify::new() }
     }
@@ -376,8 +419,8 @@ impl<A: App> Life<A> {
     /// Does what the program of a server does. Returns why the node has ended, unless it was told to.
     async fn serve(&self, builder: impl Fn() -> Builder<A>) -> Option<String> {
         /// Drops the node in its own program, also if that is killed.
-        struct Shown<'a, A: App>(&'a Life<A>);
-        impl<A: App> Drop for Shown<'_, A> {
+        struct Shown<'a, A: Protocol>(&'a Life<A>);
+        impl<A: Protocol> Drop for Shown<'_, A> {
             fn drop(&mut self) {
                 let node = self.0.node.lock().take();
                 drop(node);
@@ -407,7 +450,7 @@ impl<A: App> Life<A> {
     }
 }
 
-impl<A: App> Drop for Machines<A> {
+impl<A: Protocol> Drop for Machines<A> {
     fn drop(&mut self) {
         self.clients.kill();
         self.nodes.lock().values().for_each(|place| place.machine.kill());

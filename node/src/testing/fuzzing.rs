@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::app::pipe::CHUNK_BYTES;
-use crate::backup::format::{Head, first_lines, last_line, read};
+use crate::backup::format::{Head, first_lines, framed, last_line, read};
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
 use crate::order::message::{Address, Order, Outcome, removal};
@@ -41,7 +41,11 @@ const BACKUP: Decoder = Decoder {
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     let head = read(input, &mut |piece| content.write_all(piece)).map_err(|error| error.to_string())??;
-    Ok(file_of(&head, &content))
+    Ok(if input.starts_with(b"openraft backup 2") {
+        in_pieces(head, &content)
+    } else {
+        file_of(&head, &content)
+    })
 }
 
 /// Backups that this release writes.
@@ -51,12 +55,20 @@ fn backup_seeds() -> Vec<Vec<u8>> {
             cluster: cluster.to_owned(),
             cluster_version: ClusterVersion::NEWEST.0,
             requires_token: content.is_empty(),
+            app_version: u16::from(content.is_empty()),
             last_log_id: LogId::new(4, 3, u64::MAX),
             bytes: content.len() as u64,
         };
         file_of(&head, content)
     };
-    vec![sample("shop", b"some state"), sample("a\n\"b\"", b"")]
+    let whole = sample("shop", b"some state");
+    let head = read(&whole[..], &mut |_| Ok(())).expect("it is in memory").expect("it is whole");
+    vec![whole, sample("a\n\"b\"", b""), in_pieces(head, b"a state of unknown length")]
+}
+
+fn in_pieces(head: Head, content: &[u8]) -> Vec<u8> {
+    let pieces: Vec<u8> = content.chunks(16).chain([&[][..]]).flat_map(framed).collect();
+    file_of(&Head { bytes: openraft_adapters::UNKNOWN_LENGTH, ..head }, &pieces)
 }
 
 fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {

@@ -7,3 +7,7 @@ pub mod compiled_once;
 pub mod fuzzing;
 #[cfg(test)]
 mod golden;
+#[cfg(feature = "testing")]
+pub(crate) mod mirror;
+#[cfg(feature = "testing")]
+pub(crate) mod suite;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use openraft_adapters::{
-    EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult, Snapshot,
-    SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle, Tuning, panic_text,
+    DurableState, EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult,
+    Snapshot, SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle, Tuning, panic_text,
 };
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use crate::inbox::Inbox;
 use crate::inbox::message::Notification;
 use crate::inbox::write_caller::WriteResult;
 use crate::log::reader::{Intact, LogReader};
-use crate::{ForwardToLeader, WriteError, WriteReply};
+use crate::{Fatal, ForwardToLeader, WriteError, WriteReply};
 
 /// A command for the state machine.
 pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
@@ -41,15 +41,33 @@ impl<C: RaftTypeConfig> StateMachineCommand<C> {
     pub(super) fn is_ordered(&self) -> bool {
         !matches!(self, Self::OpenSink { .. } | Self::CurrentSnapshot { .. })
     }
+
+    /// Whether both apply entries, and `later` has all those in memory that directly follow.
+    pub(super) fn is_continued_by(&self, later: &Self) -> bool {
+        let (Self::Apply { upto, .. }, Self::Apply { since, tail, .. }) = (self, later) else { return false };
+        *since == upto.index + 1 && tail.first_index() == Some(*since)
+    }
+
+    /// Adds the entries of `later`, which must [continue](Self::is_continued_by) these.
+    pub(super) fn extend(&mut self, later: Self) {
+        if let (Self::Apply { upto, tail, .. }, Self::Apply { upto: end, tail: more, .. }) = (self, later) {
+            *upto = end;
+            tail.push(more);
+        }
+    }
 }
 
 /// The state machine, and what the core or the task needs to call it.
 pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) machine: Box<dyn RaftStateMachine<C>>,
+    /// Its state, if that is on disk.
+    pub(crate) durable: Option<Arc<dyn DurableState>>,
+    /// The newest version of the application that it knows.
+    pub(crate) known_app_version: u16,
     /// True while the task calls the state machine. It stays true if the state machine fails or panics, so
     /// that the core does not call it again.
     pub(crate) in_use: bool,
-    /// The stored copy of this entry is damaged. Until the core orders it again, no later one is applied.
+    /// The stored copy of this entry is damaged, or the state was lost before it. Until the core orders it again, no later one is applied.
     pub(crate) missing: Option<u64>,
     /// The last entry whose effect is in the state. Batches and snapshots are checked against it here,
     /// because the state may have moved on since the engine ordered them.
@@ -73,7 +91,9 @@ impl<C: RaftTypeConfig> Applier<C> {
     pub(super) async fn execute(&mut self, command: StateMachineCommand<C>) -> Result<(), StorageError> {
         match command {
             StateMachineCommand::Apply { since, .. } if self.lacks_an_entry_before(since) => Ok(()),
-            StateMachineCommand::Apply { since, upto, tail } => self.apply(since, upto, tail).await,
+            StateMachineCommand::Apply { since, upto, tail } => {
+                self.apply(since, upto, tail).await.or_else(|error| self.wait_if_lost(error))
+            }
             StateMachineCommand::BuildSnapshot => self.build_snapshot().await,
             StateMachineCommand::InstallSnapshot { meta } => {
                 let result = self.install_snapshot(meta).await;
@@ -96,6 +116,16 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
     }
 
+    /// Returns `error`, with which an apply has failed, unless a snapshot will replace the state.
+    fn wait_if_lost(&mut self, error: StorageError) -> Result<(), StorageError> {
+        if self.durable.as_ref().and_then(|state| state.loss()).is_none() {
+            return Err(error);
+        }
+        self.missing = Some(self.applied.next_index());
+        self.inbox.notify(Notification::StateFault { stopped_at: self.missing });
+        Ok(())
+    }
+
     /// Replaces the state by a received snapshot, unless that would take the state back. A snapshot that was
     /// ordered in the place of a damaged entry is too old if the entry was repaired and applied in the
     /// meantime.
@@ -110,11 +140,28 @@ impl<C: RaftTypeConfig> Applier<C> {
                 format!("the state is newer: it has the entries up to {applied}"),
             ));
         }
+        self.check_known(meta.membership.membership.app_version())?;
         self.machine.install_snapshot(&meta).await?;
         (self.applied, self.missing) = (last, None);
         self.answer_covered(last);
         self.membership = Some(meta.membership);
         Ok(())
+    }
+
+    /// An older program might take the commands of a newer version for something else.
+    fn check_known(&self, cluster: u16) -> Result<(), StorageError> {
+        let known = self.known_app_version;
+        match cluster > known {
+            true => Err(StorageError::message("changing the state", Fatal::NewerApp { cluster, known })),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the state machine knows the version of the application that `entries` have.
+    fn check_version(&self, entries: &EntryRange<C>) -> Result<(), StorageError> {
+        let before = self.membership.as_ref().map_or(0, |stored| stored.membership.app_version());
+        let stated = entries.runs().filter_map(|run| Some(run.membership()?.app_version()));
+        self.check_known(stated.fold(before, u16::max))
     }
 
     /// Checks that `entries` directly follow the last applied one.
@@ -173,6 +220,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// returns them, for the task: the core must not be occupied for long.
     pub(super) fn apply_now(&mut self, entries: EntryRange<C>) -> Result<EntryRange<C>, StorageError> {
         self.check_follows(&entries)?;
+        self.check_version(&entries)?;
         let content = Content::of(&entries);
         let at_once = Tuning::ApplyNow.is_on() && self.chunks.is_one(&entries) && !content.in_sessions;
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
@@ -182,6 +230,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     }
 
     async fn apply_batch(&mut self, entries: EntryRange<C>) -> Result<(), StorageError> {
+        self.check_version(&entries)?;
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
         let replies = match content.in_sessions {
@@ -373,6 +422,8 @@ mod tests {
     fn applier() -> Applier<T> {
         Applier {
             machine: Box::new(MemStateMachine::<T, Nothing>::new()),
+            durable: None,
+            known_app_version: u16::MAX,
             in_use: false,
             missing: None,
             applied: None,

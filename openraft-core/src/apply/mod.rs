@@ -2,10 +2,11 @@
 //! core itself.
 //!
 //! `applier` carries out one command. `chunks` cuts entries to size for it, and `pending_writes` has the
-//! callers that it answers.
+//! callers that it answers. `lent` has the snapshots that members are fetching.
 
 pub(crate) mod applier;
 pub(crate) mod chunks;
+mod lent;
 pub(crate) mod pending_writes;
 
 use std::collections::VecDeque;
@@ -17,8 +18,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use openraft_adapters::{
-    EntryRange, Env, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess, SnapshotMetaOf, SnapshotSink,
-    SnapshotSource, StorageError, StoredMembershipOf, panic_text,
+    DurableState, EntryRange, Env, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess, SnapshotMetaOf,
+    SnapshotSink, SnapshotSource, StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_replication::SnapshotProvider;
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ use crate::Fatal;
 use crate::inbox::Inbox;
 use crate::inbox::message::{Notification, RaftMsg};
 use applier::{Applier, StateMachineCommand};
+use lent::Lent;
 
 /// The core's access to the state machine.
 ///
@@ -44,9 +46,13 @@ struct Worker<C: RaftTypeConfig> {
     /// How many of the core's commands are not completed yet.
     ordered: AtomicUsize,
     access: Option<Arc<dyn SnapshotAccess<C>>>,
+    /// `None` unless the state is on disk.
+    durable: Option<Box<OnDisk<C>>>,
     env: Env,
     inbox: Arc<Inbox<C>>,
 }
+
+type OnDisk<C> = (Arc<dyn DurableState>, Lent<C>);
 
 struct Commands<C: RaftTypeConfig> {
     waiting: VecDeque<StateMachineCommand<C>>,
@@ -59,10 +65,20 @@ struct Commands<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
         let access = applier.machine.snapshot_access();
+        let durable = applier.durable.clone().map(|state| Box::new((state, Lent::new())));
         let (env, inbox) = (applier.env.clone(), applier.inbox.clone());
         let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
         let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
-        Self(Arc::new(Worker { applier, commands: commands.into(), ordered, access, env, inbox }))
+        Self(Arc::new(Worker { applier, commands: commands.into(), ordered, access, durable, env, inbox }))
+    }
+
+    /// The state, if it is on disk.
+    pub(crate) fn durable(&self) -> Option<&Arc<dyn DurableState>> {
+        self.0.durable.as_deref().map(|(state, _)| state)
+    }
+
+    pub(crate) fn access(&self) -> Option<&Arc<dyn SnapshotAccess<C>>> {
+        self.0.access.as_ref()
     }
 
     /// The snapshots, for other tasks than the core.
@@ -139,7 +155,14 @@ impl<C: RaftTypeConfig> Worker<C> {
     /// The next command. If there is none, the task ends.
     fn next(&self) -> Option<StateMachineCommand<C>> {
         let mut commands = self.commands.lock();
-        let next = commands.waiting.pop_front();
+        let mut next = commands.waiting.pop_front();
+        // Each batch is a transaction of a state on disk, so few large ones cost less.
+        while let (Some(command), Some(_)) = (&mut next, &self.durable)
+            && let Some(later) = commands.waiting.pop_front_if(|later| command.is_continued_by(later))
+        {
+            command.extend(later);
+            self.ordered.fetch_sub(1, Ordering::Relaxed);
+        }
         if next.is_none() {
             (commands.under_way, commands.waiting) = (false, VecDeque::new());
         }
@@ -197,6 +220,37 @@ impl<C: RaftTypeConfig> Snapshots<C> {
         WeakSnapshots(Arc::downgrade(&self.0))
     }
 
+    /// Whether the state is on disk.
+    pub(crate) fn are_made_on_demand(&self) -> bool {
+        self.0.durable.is_some()
+    }
+
+    pub(crate) fn state_loss(&self) -> Option<StorageError> {
+        self.0.durable.as_deref()?.0.loss()
+    }
+
+    /// The snapshot of which `member` asks for the part at `offset`.
+    pub(crate) async fn lend(
+        &self,
+        member: C::NodeId,
+        offset: u64,
+    ) -> Result<Option<Arc<Snapshot<C>>>, StorageError> {
+        let (Some((_, lent)), Some(access)) = (self.0.durable.as_deref(), &self.0.access) else {
+            return Ok(self.current().await?.map(Arc::new));
+        };
+        if offset > 0 {
+            return Ok(lent.get(member));
+        }
+        Ok(lent.make(member, access).await?.inspect(|snapshot| lent.insert(&self.0.env, member, snapshot)))
+    }
+
+    /// `member` needs no further part.
+    pub(crate) fn take_back(&self, member: C::NodeId) {
+        if let Some((_, lent)) = self.0.durable.as_deref() {
+            lent.remove(member);
+        }
+    }
+
     /// Opens a sink for a snapshot that a leader is about to send.
     pub(crate) async fn sink(self, meta: SnapshotMetaOf<C>) -> Result<Box<dyn SnapshotSink>, StorageError> {
         if let Some(access) = &self.0.access {
@@ -227,6 +281,10 @@ impl<C: RaftTypeConfig> SnapshotProvider<C> for Snapshots<C> {
                 self.ask("asking for the current snapshot", command).await
             }
         };
+        if self.are_made_on_demand() {
+            // Such a state reports its damage itself.
+            return current;
+        }
         Ok(current?.map(|Snapshot { meta, source }| {
             let source = Box::new(WatchedSource { source, inbox: self.0.inbox.clone() });
             Snapshot { meta, source }

@@ -43,9 +43,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Notification::SnapshotBuilt { result: Ok(meta) } => {
                 tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
                 self.last_snapshot.note(None);
+                self.check_room();
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
             }
             Notification::SnapshotBuilt { result: Err(error) } => {
+                self.check_room();
                 tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
                 self.last_snapshot.note(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
@@ -57,9 +59,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.last_snapshot.note(result.as_ref().err());
                 self.awake.repair.installs_snapshot(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
+                self.check_state()?;
             }
             Notification::EntriesDamaged { error } => self.note_damage(error),
             Notification::ApplyStopped { next } => self.note_stopped(next),
+            Notification::StateFault { stopped_at } => self.note_state_fault(stopped_at)?,
             Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
             Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),
             Notification::StateMachineFailed { fatal } => return Err(fatal),
@@ -125,6 +129,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::SetTokenRequired { required, preconditions, tx } => {
                 let token = self.token(Responder::Membership(tx));
                 self.engine.set_token_required(now, token, required, &preconditions);
+            }
+            RaftMsg::RaiseAppVersion { to, preconditions, tx } => {
+                let token = self.token(Responder::Membership(tx));
+                self.engine.raise_app_version(now, token, to, &preconditions);
             }
             RaftMsg::TransferLeader { to, tx } => {
                 let token = self.token(Responder::Transfer(tx));
@@ -195,10 +203,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Frees memory on a follower whose budget is full of uncommitted entries, such as a deposed leader. Only
     /// the leader's next entries can commit or replace them, and there is no room for those. So the flushed
     /// entries no longer count in the budget; if they are applied later, they are read from the log store.
-    /// This is not needed while the disk or the state machine has work, because its end frees memory.
+    /// This is not needed while the disk or the state machine has work, because its end frees memory. A lost
+    /// state does no work.
     fn make_room(&self) {
         let undecided = !self.engine.is_leader() && self.engine.applied() == self.engine.committed();
-        if let Some(flushed) = self.engine.flushed().filter(|_| undecided) {
+        if let Some(flushed) = self.engine.flushed().filter(|_| undecided || self.engine.has_lost_state()) {
             self.tail.settle(flushed.index + 1);
         }
     }

@@ -24,6 +24,7 @@ use openraft_adapters::{
 use openraft_engine::{LogIdOptionExt, Replica, Timestamp};
 
 use super::RaftCore;
+use super::lost_state::Replay;
 use super::pending_calls::NOBODY;
 use crate::Fatal;
 use crate::inbox::message::{Notification, RaftMsg};
@@ -34,8 +35,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The repair that is under way.
 pub(super) struct Repair<C: RaftTypeConfig> {
-    /// Why an entry could not be read. `None`: no entry is known to be damaged.
-    cause: Option<StorageError>,
+    /// Why an entry could not be read, or the state is lost. `None`: neither is known.
+    pub(super) cause: Option<StorageError>,
     /// What is being waited for.
     step: Step<C>,
     /// The members that could not help since the last repair or pause.
@@ -46,6 +47,7 @@ pub(super) struct Repair<C: RaftTypeConfig> {
     stopped_at: Option<u64>,
     /// A snapshot is being installed, so nothing may be applied.
     installing: bool,
+    has_tried_to_hand_over: bool,
 }
 
 enum Step<C: RaftTypeConfig> {
@@ -97,6 +99,7 @@ impl<C: RaftTypeConfig> Default for Repair<C> {
             fetches: 0,
             stopped_at: None,
             installing: false,
+            has_tried_to_hand_over: false,
         }
     }
 }
@@ -122,6 +125,22 @@ impl<C: RaftTypeConfig> Repair<C> {
 
     pub(super) fn installs_snapshot(&mut self, installing: bool) {
         self.installing = installing;
+    }
+
+    /// Whether a leader without a state should try a transfer, which it does once.
+    pub(super) fn tries_to_hand_over(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_tried_to_hand_over, true)
+    }
+
+    /// A leader's snapshot has come first.
+    pub(super) fn stop_fetching(&mut self) {
+        if let Step::Fetches { .. } = self.step {
+            self.step = Step::None;
+        }
+    }
+
+    pub(super) fn is_installing(&self) -> bool {
+        self.installing
     }
 
     /// Whether no repair is under way or waits for another attempt.
@@ -161,8 +180,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn continue_repair(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
         let damaged = self.report_damage(now)?;
         self.resume_applying();
+        let is_lost = self.engine.has_lost_state();
         match (&self.awake.repair.step, damaged) {
             (Step::Asked { .. } | Step::Stores { .. } | Step::Fetches { .. }, _) => {}
+            (Step::Pauses(until), _) if is_lost && now < *until => {}
+            (_, _) if is_lost => {
+                self.awake.repair.step = Step::Pauses(now + PAUSE);
+                return self.replace_state(now, cause);
+            }
             // A snapshot is being installed. What follows it has to be ordered again afterwards.
             (_, None) if self.awake.repair.stopped_at.is_some() => {}
             (_, None) => {
@@ -199,7 +224,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn resume_applying(&mut self) {
         let repair = &mut self.awake.repair;
         let Some(next) = repair.stopped_at else { return };
-        if repair.installing || self.engine.damaged().is_some_and(|first| first <= next) {
+        let waits = repair.installing || self.engine.has_lost_state();
+        if waits || self.engine.damaged().is_some_and(|first| first <= next) {
             return;
         }
         repair.stopped_at = None;
@@ -277,24 +303,33 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.execute(None)
     }
 
-    /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one. Several
-    /// such members take turns, because the snapshot of one may be damaged too.
+    /// Starts to receive the snapshot of a member that has purged the entry `first`, if there is one.
     fn fetch_snapshot(&mut self, first: u64) {
+        let purged = self.awake.repair.asked.iter().filter(|(_, why)| **why == NoEntry::Purged);
+        let members: Vec<_> = purged.map(|(id, _)| *id).collect();
+        self.fetch_from(&members, first + 1, None);
+    }
+
+    /// Starts to receive a snapshot with the entries before `covers`, from one of `members`. They take turns,
+    /// because the snapshot of one may be damaged too.
+    pub(super) fn fetch_from(&mut self, members: &[C::NodeId], covers: u64, replay: Option<Replay<C>>) {
         let repair = &mut self.awake.repair;
-        let purged: Vec<_> =
-            repair.asked.iter().filter(|(_, why)| **why == NoEntry::Purged).map(|(id, _)| *id).collect();
-        let Some(turn) = repair.fetches.checked_rem(purged.len()) else { return };
+        let Some(turn) = repair.fetches.checked_rem(members.len()) else { return };
         repair.fetches += 1;
-        let Some(donor) = self.donor(purged[turn]) else { return };
+        let Some(donor) = self.donor(members[turn]) else { return };
         let (snapshots, inbox) = (self.state_machine.snapshots().downgrade(), self.inbox.clone());
         let task = self.env.spawn("fetch-snapshot", async move {
             let fetched = async {
-                let begun = donor.begin_snapshot(first + 1).await?;
+                let begun = donor.begin_snapshot(covers).await?;
                 let sink = snapshots.upgrade().ok_or(NoSnapshot::NotYet)?.sink(begun.meta.clone()).await?;
-                donor.receive_snapshot(begun, sink).await
+                let meta = donor.receive_snapshot(begun, sink).await?;
+                match replay {
+                    Some(replay) => replay.onto(meta).await,
+                    None => Ok(meta),
+                }
             };
             let meta = fetched.await.inspect_err(|error| {
-                tracing::warn!(id = %donor.me.node_id, from = %donor.replica.node_id, %error, "no snapshot came for the damaged entry");
+                tracing::warn!(id = %donor.me.node_id, from = %donor.replica.node_id, %error, "no snapshot came for what is damaged");
             });
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::SnapshotFetched { meta: meta.ok() });

@@ -73,8 +73,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             return Ok(());
         }
         let handed_over = !self.engine.holds_proposals();
-        let drained =
-            self.kept.pending.is_empty() && self.engine.applied() == self.engine.committed() && handed_over;
+        let is_applied = self.engine.applied() == self.engine.committed() || self.engine.has_lost_state();
+        let drained = self.kept.pending.is_empty() && is_applied && handed_over;
         if drained || self.awake.timers.is_due(Timer::Stop, now) { Err(Fatal::Stopped) } else { Ok(()) }
     }
 }

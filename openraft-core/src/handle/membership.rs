@@ -150,6 +150,23 @@ impl<C: RaftTypeConfig> Raft<C> {
             .await
     }
 
+    /// Commits that the application has the version `to`, unless it has a greater one. The caller makes sure that
+    /// all members know it, and keeps commands out that need more. `openraft-node` does both.
+    ///
+    /// # Errors
+    /// Like [`change_membership_if`](Self::change_membership_if). Also if the cluster's version is before
+    /// [`ClusterVersion::APP_VERSION`].
+    ///
+    /// # Cancellation
+    /// Like [`change_membership`](Self::change_membership).
+    pub async fn raise_app_version(
+        &self,
+        to: u16,
+        preconditions: Vec<ChangePrecondition<C::NodeId>>,
+    ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
+        self.change(&|tx| RaftMsg::RaiseAppVersion { to, preconditions: preconditions.clone(), tx }).await
+    }
+
     /// Whether this node knows of a committed entry by which it must demand the token from other nodes. It
     /// knows what its store has as soon as it has started. A change wakes
     /// [`wait_for_event`](Self::wait_for_event).

@@ -169,6 +169,21 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.outcome(rx).await
     }
 
+    /// Like [`client_write`](Self::client_write), but only while this node leads in `term`. Use it for a decision
+    /// that a leader has made from its state: after another leader's writes, it may be wrong.
+    ///
+    /// # Errors
+    /// Like [`client_write`](Self::client_write). It is [`WriteError::NotLeader`] in any other term.
+    ///
+    /// # Cancellation
+    /// Like [`client_write`](Self::client_write).
+    pub async fn client_write_in_term(&self, term: u64, data: C::D) -> Result<WriteReply<C>, WriteError<C>> {
+        let (weight, (tx, rx)) = (proposal_weight::<C>(&data), oneshot::channel());
+        let within = Duration::from_millis(self.shared.config.write_timeout_ms);
+        self.propose(Proposals::InTerm(Box::new((term, data))), weight, within, WriteCaller::One(tx))?;
+        self.outcome(rx).await
+    }
+
     /// Writes all `proposals`, one directly after the other in the log. When it returns, all are durable on a
     /// quorum and applied on this node. The replies have the same order. One such call costs less than many
     /// calls of [`client_write`](Raft::client_write). The time limit for all is `write_timeout_ms`.
@@ -387,6 +402,18 @@ impl<C: RaftTypeConfig> Raft<C> {
             Some(snapshots) => snapshots.current().await,
             None => Err(StorageError::message("asking for the current snapshot", self.fatal())),
         }
+    }
+
+    /// Whether the state machine has a [`DurableState`](openraft_adapters::DurableState). Then a snapshot that
+    /// is triggered copies nothing, and [`current_snapshot`](Self::current_snapshot) makes one of the present
+    /// state. `false` if the node has stopped.
+    pub fn has_state_on_disk(&self) -> bool {
+        self.shared.snapshots.upgrade().is_some_and(|snapshots| snapshots.are_made_on_demand())
+    }
+
+    /// Why the state on disk is lost, while the node fetches that of another member.
+    pub fn state_loss(&self) -> Option<StorageError> {
+        self.shared.snapshots.upgrade()?.state_loss()
     }
 
     /// The metrics of this node. A new leader or membership is published at once. Values that change with

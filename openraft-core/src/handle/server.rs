@@ -14,7 +14,6 @@ use openraft_engine::{
     AppendReply, ClusterVersion, HeartbeatReply, HeartbeatRequest, LogIdOptionExt, Misfit, ReadIndexReply,
     ReadIndexRequest, TimeoutNowReply, TimeoutNowRequest, VoteReply, VoteRequest,
 };
-use openraft_replication::SnapshotProvider as _;
 use tokio::sync::oneshot;
 
 use crate::Raft;
@@ -154,23 +153,29 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         async move {
             let _permit = permit;
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
-            let current = snapshots.current().await;
+            let current = snapshots.lend(request.from.node_id, request.offset).await;
             let rebuild = if current.is_err() { RaftMsg::SnapshotDamaged } else { RaftMsg::BuildSnapshot };
             let covers = |snapshot: &Snapshot<C>| snapshot.meta.last_log_id.next_index() >= request.covers;
-            let Some(Snapshot { meta, source }) = current.ok().flatten().filter(covers) else {
+            let Some(lent) = current.ok().flatten().filter(|lent| covers(lent)) else {
+                snapshots.take_back(request.from.node_id);
                 if let Some(shared) = shared.upgrade() {
                     // The peer asks again, and gets the new one.
                     let _ = shared.inbox.send(rebuild);
                 }
                 return Ok(None);
             };
+            let Snapshot { meta, source } = &*lent;
             let (length, max_bytes) = (source.len(), request.max_bytes.min(REPAIR_BYTES) as usize);
             let content = match request.offset < length {
                 true => source.read_at(request.offset, max_bytes).await,
                 false => Ok(Bytes::new()),
             };
+            let goes_on = |part: &Bytes| !part.is_empty() && request.offset + (part.len() as u64) < length;
+            if !content.as_ref().is_ok_and(goes_on) {
+                snapshots.take_back(request.from.node_id);
+            }
             // If the content is damaged, the source has told the core.
-            Ok(content.ok().map(|content| SnapshotPart { meta, length, content }))
+            Ok(content.ok().map(|content| SnapshotPart { meta: meta.clone(), length, content }))
         }
         .boxed()
     }

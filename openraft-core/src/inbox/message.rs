@@ -32,6 +32,8 @@ pub(crate) enum Proposals<C: RaftTypeConfig> {
     /// They follow one another in the log.
     Many(Vec<C::D>),
     InSession(Box<SessionWrite<C>>),
+    /// It is proposed only in this term.
+    InTerm(Box<(u64, C::D)>),
 }
 
 /// A write in a client session.
@@ -44,7 +46,7 @@ pub(crate) struct SessionWrite<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Proposals<C> {
     pub(crate) fn len(&self) -> usize {
         match self {
-            Self::One(_) | Self::InSession(_) => 1,
+            Self::One(_) | Self::InSession(_) | Self::InTerm(_) => 1,
             Self::Many(all) => all.len(),
         }
     }
@@ -115,6 +117,12 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// A caller sets whether nodes demand the cluster's token from each other.
     SetTokenRequired {
         required: bool,
+        preconditions: Vec<ChangePrecondition<C::NodeId>>,
+        tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
+    },
+    /// A caller raises the version of the application.
+    RaiseAppVersion {
+        to: u16,
         preconditions: Vec<ChangePrecondition<C::NodeId>>,
         tx: oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<C::NodeId>>>,
     },
@@ -212,6 +220,8 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     EntriesDamaged { error: StorageError },
     /// The state machine has applied everything before the entry `next`, whose stored copy is damaged.
     ApplyStopped { next: u64 },
+    /// The state on disk has a fault. If `stopped_at` is set, the state machine waits before this entry.
+    StateFault { stopped_at: Option<u64> },
     /// The log store has stored damaged entries again, or failed.
     EntriesRepaired { result: Result<(), StorageError> },
     /// This group may campaign now.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft_adapters::{
     LogPart, NetworkError, RaftNetwork, RaftTypeConfig, ReadLogRequest, ReadSnapshotRequest, ReplicaOf,
-    SnapshotMetaOf, SnapshotPart, SnapshotSink, StorageError,
+    SnapshotMetaOf, SnapshotPart, SnapshotSink, StorageError, UNKNOWN_LENGTH,
 };
 use openraft_engine::{LogIdOptionExt, Vote, VoteRequest};
 
@@ -94,8 +94,11 @@ impl<C: RaftTypeConfig> Donor<C> {
                 return Ok(());
             }
             let next = self.snapshot_part(meta.last_log_id.next_index(), offset).await?;
-            if next.meta != meta || next.content.is_empty() {
+            if next.meta != meta || next.length != length {
                 return Err(NoSnapshot::NotYet);
+            }
+            if next.content.is_empty() {
+                return if length == UNKNOWN_LENGTH { Ok(()) } else { Err(NoSnapshot::NotYet) };
             }
             content = next.content;
         }

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::{DurableState, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, Engine, LogIdOptionExt};
 use tokio::sync::{Mutex, oneshot, watch};
 
@@ -24,6 +24,7 @@ use crate::core::{RaftCore, run_core};
 use crate::handle::HandleState;
 use crate::host::Sleepers;
 use crate::inbox::gate::Gate;
+use crate::inbox::message::Notification;
 use crate::inbox::{Inbox, OwnedInbox};
 use crate::log::budget::{Budget, SharedBudget};
 use crate::log::reader::LogReader;
@@ -105,11 +106,25 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] with
     /// [`StartOptions::ask_for_snapshot_once`].
     pub async fn start_with(parts: RaftParts<C>, options: StartOptions) -> Result<Raft<C>, StartError<C>> {
+        let durable = parts.state_machine.durable_state();
+        let started = Self::start_on(parts, options, durable.clone()).await;
+        if let (Err(_), Some(state)) = (&started, durable) {
+            state.close().await;
+        }
+        started
+    }
+
+    async fn start_on(
+        parts: RaftParts<C>,
+        options: StartOptions,
+        durable: Option<Arc<dyn DurableState>>,
+    ) -> Result<Raft<C>, StartError<C>> {
+        let loss = || durable.as_ref()?.loss();
         let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let found = match recover(&*log, &mut *state_machine).await {
-            Err(error) if lacks_its_state(&error) => {
+            Err(error) if lacks_its_state(&error) && (durable.is_none() || loss().is_some()) => {
                 let config = &config.replication;
                 Restoring { me, env: &env, network: &*network, config, ask }
                     .take_over(&*log, &mut *state_machine, error)
@@ -133,6 +148,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         let membership = &engine.membership().membership;
         if membership.version() > ClusterVersion::NEWEST {
             return Err(StartError::NewerVersion { cluster: membership.version() });
+        }
+        if let Some(cause) = loss().filter(|_| membership.nodes().keys().all(|id| *id == me.node_id)) {
+            return Err(cause.into());
         }
         if membership.nodes().contains_key(&me.node_id) && !membership.knows(&me) {
             if was_a_member {
@@ -158,9 +176,15 @@ impl<C: RaftTypeConfig> Raft<C> {
         let hooks = Hooks::new(using.clone());
         let reader = Arc::new(LogReader::new(log.clone(), inbox.clone()));
 
+        if let Some(state) = &durable {
+            let inbox = inbox.clone();
+            state.on_fault(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
+        }
         let keeps_sessions = state_machine.keeps_sessions();
         let state_machine = StateMachineLane::new(Applier {
+            known_app_version: state_machine.known_app_version(),
             machine: state_machine,
+            durable,
             in_use: false,
             missing: None,
             applied,

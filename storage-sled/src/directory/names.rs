@@ -12,6 +12,8 @@ pub(crate) const RESTORE: &str = "unfinished-restore";
 pub(crate) const LOG: &str = "log";
 /// The directory with the snapshots.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
+/// The directory with the states of applications that keep theirs on disk.
+pub(crate) const APP_STATES: &str = "app-states";
 /// The evidence of how far sled's log has come.
 pub(crate) const EVIDENCE: &str = "db-evidence";
 /// The name of a subdirectory with files that were set aside begins with this.
@@ -38,7 +40,7 @@ pub(crate) fn is_half_written(name: &str) -> bool {
 
 /// Whether a file or directory with this name holds a part of the store. The lock does not.
 pub(crate) fn is_of_store(name: &str) -> bool {
-    let others = [BLOBS, MARKER, NEW_MARKER, EVIDENCE, LOG, SNAPSHOTS];
+    let others = [BLOBS, MARKER, NEW_MARKER, EVIDENCE, LOG, SNAPSHOTS, APP_STATES];
     is_of_sled(name) || others.contains(&name)
 }
 

@@ -102,6 +102,11 @@ pub enum GoBackError {
         /// The group.
         group: u64,
     },
+    /// The application keeps its state on disk.
+    #[error(
+        "the state is on disk, and no earlier release can read it: stay with this release, or replace the node"
+    )]
+    StateOnDisk,
 }
 
 fn marker_of(dir: &Path) -> Result<Marker, OpenError> {
@@ -121,6 +126,9 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// As after a crash: repeat the call.
     pub async fn go_back(dir: &Path) -> Result<(), GoBackError> {
+        if fs::exists(&dir.join(crate::directory::names::APP_STATES)) {
+            return Err(GoBackError::StateOnDisk);
+        }
         if marker_of(dir)?.format >= SEGMENTS {
             let path = dir.to_owned();
             let store = blocking(move || Self::open_any(&path, Opener::GoingBack)).await??;

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Group, Node, ReadError};
 
+use crate::journal;
 use crate::ledger::{Ledger, is_locked};
 use crate::scene::{Cluster, SECOND};
 
@@ -45,7 +46,14 @@ pub(crate) fn peek<T>(
     (id, group): (u64, u64),
     look: impl FnOnce(&Ledger) -> T,
 ) -> Option<T> {
-    cluster.look(id, |node| Some(node.group(group).filter(|_| !is_locked())?.peek(look))).ok()?
+    cluster.look(id, |node| look_at(&node.group(group)?, look)).ok()?
+}
+
+/// The caller runs on the replica's node.
+fn look_at<T>(replica: &Group<Ledger>, look: impl FnOnce(&Ledger) -> T) -> Option<T> {
+    let mut look = Some(look);
+    let mut look = |state: &Ledger| look.take().expect("only one of the two calls it")(state);
+    journal::peek(replica.id(), &mut look).unwrap_or_else(|| (!is_locked()).then(|| replica.peek(look)))
 }
 
 /// The state of a replica after a linearizable read.
@@ -62,8 +70,10 @@ pub(crate) fn confirmed_state(
 
 /// A copy of the state, as soon as it can be read. The caller runs on the replica's node.
 pub(crate) async fn state_of(replica: &Group<Ledger>) -> Ledger {
-    while is_locked() {
-        sleep(SECOND / 1_000).await;
+    loop {
+        match look_at(replica, Ledger::clone) {
+            Some(state) => return state,
+            None => sleep(SECOND / 1_000).await,
+        }
     }
-    replica.peek(Ledger::clone)
 }

@@ -12,8 +12,10 @@ use crate::doctor::{Stopped, damage_in};
 use crate::faults::{heal_lines, leader, victim};
 use crate::ledger::Ledger;
 use crate::machines::{replace_store, wipe};
+use crate::meetings::Event;
 use crate::operator::changing;
 use crate::scene::{SECOND, Scene, directory};
+use crate::settings::States;
 use crate::spoil::{Files, Harm, Target};
 use crate::{groups, tools, twin};
 
@@ -38,6 +40,9 @@ pub(crate) async fn and_mend(scene: &Scene) {
     scene.book().damaged.insert(id);
     let way = scene.below(16);
     match way {
+        3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
+            spoil_states(scene, id).await
+        }
         0 => lose_disk(scene, id).await,
         1 | 2 => put_back_directory(scene, id).await,
         3..6 => spoil_running(scene, id),
@@ -74,6 +79,39 @@ fn spoil_running(scene: &Scene, id: u64) {
     match scene.below(2) {
         0 => target.spoil(Files::All, Harm::OF_BLOCKS),
         _ => (0..2 + scene.below(5)).for_each(|_| target.spoil(Files::ButEvidence, Harm::OF_BLOCKS)),
+    }
+}
+
+/// The node must get its states back by itself, again and again, while it runs or when it starts.
+async fn spoil_states(scene: &Scene, id: u64) {
+    let target = Target::of(scene, id);
+    for _ in 0..=scene.below(4) {
+        let stopped = if scene.chance.one_in(2) { Some(Stopped::somehow(scene, id).await) } else { None };
+        target.disk.write_back();
+        let harms = if stopped.is_some() { Harm::ALL } else { Harm::OF_BLOCKS };
+        (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms));
+        drop(stopped);
+        count_fetched_states(scene, id, 40 + scene.below(560)).await;
+    }
+}
+
+/// A small state is fetched between two looks of the watch. So this looks more often, `looks` times.
+async fn count_fetched_states(scene: &Scene, id: u64, looks: u64) {
+    let mut lost = Vec::new();
+    for _ in 0..looks {
+        sleep(Duration::from_millis(5)).await;
+        for group in scene.groups() {
+            let is_lost =
+                scene.cluster.look(id, |node| Some(node.group(group)?.raft().state_loss().is_some()));
+            match (is_lost, lost.contains(&group)) {
+                (Ok(Some(true)), false) => lost.push(group),
+                (Ok(Some(false)), true) => {
+                    lost.retain(|other| *other != group);
+                    scene.count(Event::StateFetched, group);
+                }
+                _ => {}
+            }
+        }
     }
 }
 

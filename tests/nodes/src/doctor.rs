@@ -6,6 +6,7 @@ use futures::FutureExt;
 use openraft_node::{Examination, GroupExamination, Node};
 
 use crate::faults::victim;
+use crate::journal::opener;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Scene, directory};
@@ -83,7 +84,8 @@ impl<'a> Stopped<'a> {
         let found = loop {
             let (before, counts) = (fingerprint(), machine.disk().counts());
             let program = machine.start();
-            let found = program.run(Examination::read(directory())).await;
+            let found =
+                program.run(async { Examination::read_with(directory(), Some(&opener())).await }).await;
             program.kill();
             // Otherwise a fault has hit the tool.
             if let Some(found) = found.filter(|_| machine.disk().counts().failures == counts.failures) {

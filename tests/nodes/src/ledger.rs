@@ -10,6 +10,8 @@ use openraft_node::{App, LogId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::journal::Journal;
+
 /// The application of the simulated nodes. A query asks for the value of a key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Ledger {
@@ -20,6 +22,9 @@ pub struct Ledger {
     pub(crate) position: Position,
     /// A write that was applied twice.
     pub(crate) twice: Option<u64>,
+    /// The database, if this value is a state on disk. Its other fields are empty then.
+    #[serde(skip)]
+    journal: Option<Arc<Journal>>,
 }
 
 /// How far a replica is.
@@ -58,6 +63,16 @@ impl Write {
     pub fn named(name: u64) -> Self {
         Self { name, ..Self::default() }
     }
+
+    /// Sets `key` to `name`, with `bytes` of ballast.
+    pub fn filling(name: u64, key: u8, bytes: usize) -> Self {
+        Self { name, key, ballast: Ballast("x".repeat(bytes)), ..Self::default() }
+    }
+
+    /// The bytes of its ballast.
+    pub fn size(&self) -> u64 {
+        self.ballast.0.len() as u64
+    }
 }
 
 /// The reply to a [`Write`].
@@ -68,14 +83,22 @@ pub struct Written {
     pub(crate) position: Position,
 }
 
-impl App for Ledger {
-    type Command = Write;
-    type Reply = Written;
-    type Query = u8;
-    type Answer = Option<u64>;
+impl Ledger {
+    /// The bytes of the ballast that it holds.
+    pub fn size(&self) -> u64 {
+        self.keys.values().map(|(_, ballast)| ballast.0.len() as u64).sum()
+    }
 
-    fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
-        work_for(write.work);
+    pub(crate) fn in_journal(journal: Arc<Journal>) -> Self {
+        Self { journal: Some(journal), ..Self::default() }
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        self.journal.as_ref().expect("it was opened as a state on disk")
+    }
+
+    /// Applies a write in no time.
+    pub(crate) fn execute(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
         if !self.names.insert(write.name) {
             self.twice = Some(write.name);
         }
@@ -87,6 +110,18 @@ impl App for Ledger {
         }
         Written { found, position: self.position }
     }
+}
+
+impl App for Ledger {
+    type Command = Write;
+    type Reply = Written;
+    type Query = u8;
+    type Answer = Option<u64>;
+
+    fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
+        work_for(write.work);
+        self.execute(log_id, write)
+    }
 
     fn query(&self, key: u8) -> Option<u64> {
         self.keys.get(&key).map(|(name, _)| *name)
@@ -97,7 +132,7 @@ impl App for Ledger {
 static AT_WORK: Mutex<Vec<usize>> = Mutex::new(Vec::new());
 
 /// A number that only the caller's program has.
-fn own_program() -> usize {
+pub(crate) fn own_program() -> usize {
     simulated().map_or(0, |program| Arc::as_ptr(&program).addr())
 }
 

@@ -5,7 +5,7 @@
 //!
 //! - `settings`: the sizes, configurations, features and faults that a seed switches on. `access`: its token or
 //!   certificates.
-//! - `ledger`: the application. `clients`: who writes to it and reads from it.
+//! - `ledger`: the application, and `journal` its database on disk. `clients`: who writes to it and reads from it.
 //! - `scene`: what all parts share. `book`: what they know to be true. `ask`: how they call a node.
 //! - `faults`: what happens to processes, lines and disks, and passes. `supervisor` restarts nodes. `proxy` and
 //!   `stranger` stand between them.
@@ -27,6 +27,7 @@ mod damage;
 mod doctor;
 mod faults;
 mod groups;
+mod journal;
 mod ledger;
 mod machines;
 mod meetings;
@@ -45,7 +46,8 @@ mod twin;
 mod verdict;
 mod watch;
 
+pub use journal::open as open_journal;
 pub use ledger::{Ledger, Write, Written};
 pub use meetings::Meetings;
 use openraft_still_clock as _;
-pub use run::{Outcome, run};
+pub use run::{Outcome, run, run_on_disk};

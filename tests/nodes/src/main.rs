@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openraft_node_simulation::{Meetings, run};
+use openraft_node_simulation::{Meetings, run, run_on_disk};
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
 
@@ -18,6 +18,9 @@ struct Arguments {
     /// Steps of each run before its faults end, at most: packets that arrive, and syncs.
     #[arg(long, default_value_t = 20_000)]
     steps: u64,
+    /// The application keeps its state on disk.
+    #[arg(long)]
+    on_disk: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -47,6 +50,8 @@ fn main() -> ExitCode {
     let faults = arguments.only.clone().unwrap_or_default();
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
+    let run = if arguments.on_disk { run_on_disk } else { run };
+    let on_disk = if arguments.on_disk { " --on-disk" } else { "" };
     let run_seed = |seed| {
         let first = run(&options(seed))?;
         if arguments.twice {
@@ -58,7 +63,7 @@ fn main() -> ExitCode {
         seeds::run_all(arguments.seeds.clone(), arguments.threads, arguments.keep_going, &run_seed);
     let mut meetings = Meetings::default();
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
-    let lacking = if arguments.coverage { meetings.lacking() } else { Vec::new() };
+    let lacking = if arguments.coverage { meetings.lacking(arguments.on_disk) } else { Vec::new() };
     if arguments.coverage {
         print!("{meetings}");
     }
@@ -83,7 +88,7 @@ fn main() -> ExitCode {
             String::new()
         };
         eprintln!(
-            "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} --steps {steps}{only}",
+            "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} --steps {steps}{on_disk}{only}",
             seed + 1
         );
     }

@@ -20,6 +20,8 @@ pub(crate) enum Event {
     /// A replica has built or installed one.
     Snapshot,
     Misfit,
+    /// A replica has got the state of another member in the place of its own.
+    StateFetched,
     Replacement,
     Join,
     Leave,
@@ -105,6 +107,19 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Join, During::Tls),
 ];
 
+/// The same for those with states on disk.
+const REQUIRED_ON_DISK: &[(Event, During)] = &[
+    (Event::StateFetched, During::Anything),
+    (Event::RepeatedWrite, During::Groups),
+    (Event::PowerFailure, During::Transfer),
+    (Event::Purge, During::Damage),
+    (Event::Join, During::Groups),
+    (Event::Leave, During::Groups),
+    (Event::Backup, During::Anything),
+    (Event::Examination, During::Damage),
+    (Event::Recovery, During::Groups),
+];
+
 /// How often each event has happened during each condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meetings(BTreeMap<(Event, During), u64>);
@@ -115,8 +130,10 @@ impl Meetings {
     }
 
     /// The required pairs that have not met, in words.
-    pub fn lacking(&self) -> Vec<String> {
-        let lacking = REQUIRED.iter().filter(|pair| !self.0.contains_key(pair));
+    pub fn lacking(&self, on_disk: bool) -> Vec<String> {
+        let lacking = if on_disk { REQUIRED_ON_DISK } else { REQUIRED }
+            .iter()
+            .filter(|pair| !self.0.contains_key(pair));
         lacking.map(|(event, during)| format!("{event:?} during {during:?}")).collect()
     }
 }

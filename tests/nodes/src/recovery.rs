@@ -8,6 +8,7 @@ use openraft_adapters::simulation::Machine;
 use openraft_node::{Comparison, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
+use crate::journal::opener;
 use crate::meetings::Event;
 use crate::scene::{Admits, Cluster, Scene, cluster_in, directory};
 use crate::spoil::{Files, Harm, Target};
@@ -17,6 +18,10 @@ type Applied = BTreeMap<u64, BTreeSet<u64>>;
 
 fn place(id: u64) -> PathBuf {
     format!("/survivors/{id}").into()
+}
+
+async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
+    Survivor::open_with(dir, Some(&opener())).await
 }
 
 /// Nothing else may run.
@@ -78,7 +83,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     for _ in 0..=scene.below(30) {
         scene.until("writing to the only node", || write_through(scene, &recovered, id)).await;
     }
-    // The state is in memory, and so stays whole.
+    // The state stays whole.
     (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
     grow(scene, &recovered, id).await
 }
@@ -157,7 +162,7 @@ async fn advice(
     let mut opened = Vec::new();
     let program = workshop.start();
     for id in survivors {
-        match program.run(Survivor::open(place(*id))).await.ok_or("the tool has ended")? {
+        match program.run(survivor(place(*id))).await.ok_or("the tool has ended")? {
             Ok(survivor) => opened.push(survivor),
             // A node may not have joined yet.
             Err(error) => scene.tell(format_args!("the directory of node {id} is left out: {error}")),
@@ -193,9 +198,9 @@ async fn carry_out(
         let recover = async move {
             let mut sources = Vec::new();
             for dir in fill_from {
-                sources.push(Survivor::open(dir).await?);
+                sources.push(survivor(dir).await?);
             }
-            Survivor::open(place(id)).await?.prepare(Some(&address), sources).await?.carry_out().await
+            survivor(place(id)).await?.prepare(Some(&address), sources).await?.carry_out().await
         };
         match workshop.start().run(recover).await {
             // It says that the node can be started as it is, also if an earlier attempt was complete.

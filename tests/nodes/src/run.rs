@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
-use crate::settings::{Ending, Settings, Step};
+use crate::settings::{Ending, Settings, States, Step};
 use crate::{blackout, clients, faults, groups, operator, recovery, supervisor, tools, verdict, watch};
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -41,13 +41,25 @@ pub struct Outcome {
 /// # Errors
 /// The first violation, with the end of the story that led to it.
 pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime of one thread").block_on(simulate(options))
+    run_with(options, States::InMemory)
 }
 
-async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
+/// Like [`run`], with states on disk. With one seed in four, the nodes begin in memory and move there one by one.
+///
+/// # Errors
+/// Like [`run`].
+pub fn run_on_disk(options: &Options) -> Result<Outcome, Box<Failure>> {
+    run_with(options, if options.seed % 4 == 3 { States::Moving(Default::default()) } else { States::OnDisk })
+}
+
+fn run_with(options: &Options, states: States) -> Result<Outcome, Box<Failure>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime of one thread").block_on(simulate(options, states))
+}
+
+async fn simulate(options: &Options, states: States) -> Result<Outcome, Box<Failure>> {
     let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
-    let scene = Scene::new(options.seed, Settings::draw(&mut plan));
+    let scene = Scene::new(options.seed, Settings::draw(&mut plan, states));
     scene.tell(format_args!(
         "{} nodes, {} groups, {:?}; {:?}",
         scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps

@@ -19,6 +19,7 @@ use crate::access::Access;
 use crate::ask::ask_group;
 use crate::book::Book;
 use crate::faults::heal_all;
+use crate::journal;
 use crate::ledger::{Ledger, Write, Written};
 use crate::meetings::{During, Event};
 use crate::settings::Settings;
@@ -85,7 +86,18 @@ pub(crate) fn cluster_in(
     admits: Admits,
 ) -> Cluster {
     let (settings, chance) = (settings.clone(), chance.clone());
-    Cluster::new(world.clone(), founders, move |_, builder| {
+    let (of_start, coin) = (settings.clone(), chance.clone());
+    let create = move |id| {
+        // Only a state in memory has `admit_if`.
+        let is_on_disk = matches!(admits, Admits::Anybody) && of_start.states.are_on_disk(id, &coin);
+        journal::note_start(is_on_disk);
+        if is_on_disk {
+            Node::builder_on_disk(id, directory(), journal::open)
+        } else {
+            Node::builder(id, directory())
+        }
+    };
+    Cluster::of_builders(world.clone(), founders, create, move |_, builder| {
         let builder = match admits {
             Admits::Anybody => builder,
             Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),

@@ -1,9 +1,11 @@
 //! What a seed switches on, and how large things are.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft_adapters::simulation::Conditions;
+use openraft_adapters::simulation::{Chance, Conditions};
 use openraft_node::{ClusterVersion, Config};
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -31,8 +33,33 @@ pub(crate) enum Ending {
     Recovery,
 }
 
+/// Where the nodes keep their states.
+#[derive(Debug)]
+pub(crate) enum States {
+    InMemory,
+    OnDisk,
+    /// Each node goes from memory to disk at one of its starts. These have.
+    Moving(Mutex<BTreeSet<u64>>),
+}
+
+impl States {
+    /// Whether node `id` keeps its states on disk from this start on.
+    pub(crate) fn are_on_disk(&self, id: u64, chance: &Chance) -> bool {
+        match self {
+            Self::InMemory => false,
+            Self::OnDisk => true,
+            Self::Moving(moved) => {
+                let mut moved = moved.lock();
+                moved.extend(chance.one_in(3).then_some(id));
+                moved.contains(&id)
+            }
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Settings {
+    pub(crate) states: States,
     pub(crate) nodes: u64,
     /// How many groups there are at first, besides the group 0.
     pub(crate) groups: u64,
@@ -59,7 +86,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn draw(rng: &mut SmallRng) -> Self {
+    pub(crate) fn draw(rng: &mut SmallRng, states: States) -> Self {
         let mut conditions = Conditions::default();
         conditions.latency = Duration::from_millis(rng.random_range(0..6));
         conditions.sync = Duration::from_millis(rng.random_range(0..12));
@@ -83,6 +110,7 @@ impl Settings {
             max_apply_bytes: if rng.random() { rng.random_range(1..3_000) } else { 1 << 20 },
             // Without it, the group 0 never rests and the others for minutes.
             rest_ms: rng.random_bool(0.4).then(|| rng.random_range(1_500..6_000)),
+            state_hash_every: matches!(states, States::OnDisk).then_some(32),
             ..Config::default()
         };
         let groups = if rng.random_bool(0.7) { rng.random_range(1..=3) } else { 0 };
@@ -109,6 +137,7 @@ impl Settings {
             _ => [3, 4, 5, 5],
         };
         Self {
+            states,
             nodes: nodes[rng.random_range(0..4)],
             groups,
             clients: rng.random_range(2..6),

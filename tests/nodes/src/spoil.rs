@@ -46,6 +46,8 @@ pub(crate) enum Files {
     /// The same, but the end of the log is not hit more often than the rest.
     SegmentsAlike,
     Snapshots,
+    /// States on disk, and their checkpoints.
+    States,
 }
 
 impl Files {
@@ -54,8 +56,11 @@ impl Files {
         let path = file.to_string_lossy();
         match self {
             _ if path.contains("set-aside") => 0,
+            Self::States => {
+                3 * usize::from(path.ends_with("/journal")) + usize::from(path.contains("/snapshots/"))
+            }
             _ if path.ends_with(".segment") => 4 * usize::from(self != Self::Snapshots),
-            _ if path.contains("/snapshots/") => {
+            _ if path.contains("/snapshots/") || path.ends_with("/journal") => {
                 2 * usize::from(!matches!(self, Self::Segments | Self::SegmentsAlike))
             }
             Self::Segments | Self::SegmentsAlike | Self::Snapshots => 0,

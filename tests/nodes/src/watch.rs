@@ -19,6 +19,7 @@ struct Seen {
     purged: Option<u64>,
     snapshot: Option<LogId<u64>>,
     misfit: Option<Misfit>,
+    has_lost_state: bool,
     /// The replica, and the last entry that it has applied in any of its lives.
     applied: Option<(Replica<u64>, u64)>,
 }
@@ -44,6 +45,7 @@ pub(crate) async fn watch(scene: Scene) {
             let seen = replicas.entry((id, group)).or_default();
             check_reach(&scene, group, &metrics, seen);
             notice(&scene, group, &metrics, seen);
+            check_loss(&scene, group, &metrics, seen);
             let term = metrics.vote.term;
             if metrics.state == ServerState::Leader {
                 match leaders.insert((group, term), id) {
@@ -102,6 +104,25 @@ fn check_reach(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
         ));
     }
     seen.applied = before.max(metrics.applied.map(|applied| applied.index)).map(|index| (replica, index));
+}
+
+/// Only damage may cost a replica its state on disk, and states never differ.
+fn check_loss(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+    let id = metrics.id;
+    let loss = scene.cluster.look(id, |node| node.group(group)?.raft().state_loss()).ok().flatten();
+    match (&loss, seen.has_lost_state) {
+        (Some(cause), _) if !scene.is_damaged(id) => {
+            scene.fail(format!("node {id} has lost its state of the group {group} without a fault: {cause}"));
+        }
+        (Some(cause), false) => {
+            scene.tell(format_args!("node {id} has lost its state of the group {group}: {cause}"))
+        }
+        _ => {}
+    }
+    seen.has_lost_state = loss.is_some();
+    if let Some(mismatch) = metrics.state_hash_mismatch.as_ref().filter(|_| scene.book().twin.is_none()) {
+        scene.fail(format!("node {id} reports that its state of the group {group} differs: {mismatch:?}"));
+    }
 }
 
 fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {

@@ -8,7 +8,7 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 9] = [
+pub const WALKED: [&str; 10] = [
     "README.md",
     "docs/getting-started.md",
     "docs/operating.md",
@@ -18,10 +18,12 @@ pub const WALKED: [&str; 9] = [
     "docs/tokens.md",
     "examples/raftexample/README.md",
     "examples/graph-partitions/README.md",
+    "examples/lock-service/README.md",
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 4] = [
+pub const NOT_WALKED: [(&str, &str); 5] = [
+    ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
     ("docs/storage-sled.md", "its blocks show a change of modes, and the content of a file"),
     ("docs/internals/storage-sled.md", "its block is a recorded trace of system calls"),

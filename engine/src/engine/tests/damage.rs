@@ -1,6 +1,6 @@
 //! Tests of a node that holds damaged entries.
 
-use super::bench::{Bench, asks, at, config, entries, found, voters};
+use super::bench::{Bench, asks, at, config, entries, found, membership_entry, voters};
 use super::misfits::takes_no_part;
 use crate::{
     AppendResult, Command, EngineConfig, LogId, Misfit, RestartState, SavedVote, ServerState, SnapshotMeta,
@@ -167,4 +167,62 @@ fn a_node_that_a_fetched_snapshot_makes_a_voter_campaigns_though_it_has_heard_no
     node.flush_all();
     node.deadline();
     assert_eq!(node.engine.role(), ServerState::Candidate);
+}
+
+/// A follower that has applied its entries up to 2, and then lost its state.
+fn without_state() -> Bench {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+    node.heartbeat(12, Some(at(2, 2)));
+    node.apply();
+    node.engine.handle_state_lost(true);
+    node
+}
+
+#[test]
+fn a_node_without_its_state_acknowledges_and_votes_but_does_not_campaign() {
+    let mut node = without_state();
+    let append = node.append(12, Some(at(2, 3)), &entries(4, &[12]), None);
+    node.flush_all();
+    assert_eq!(node.append_answer(append), Some(AppendResult::Matched(Some(at(12, 4)))));
+    for _ in 0..5 {
+        let ordered = node.deadline();
+        assert!(!asks(&ordered) && node.engine.role() == ServerState::Follower, "{ordered:?}");
+    }
+    let request = node.vote_request(23, Some(at(12, 4)));
+    node.flush_all();
+    assert!(node.vote_answer(request).unwrap().granted);
+}
+
+#[test]
+fn a_lost_state_is_replaced_only_by_one_with_all_that_was_applied() {
+    let mut node = without_state();
+    let older = fetched(&mut node, at(2, 1));
+    assert_eq!(node.snapshot_answer(older), Some(AppendResult::Refused));
+    let equal = fetched(&mut node, at(2, 2));
+    node.engine.handle_snapshot_installed(true);
+    node.flush_all();
+    assert_eq!(node.snapshot_answer(equal), Some(AppendResult::Matched(Some(at(2, 2)))));
+    assert_eq!(node.engine.last_log_id(), Some(at(2, 3)), "it may have acknowledged the later entry");
+}
+
+#[test]
+fn a_leader_resigns_only_if_it_has_lost_its_state() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[]);
+    node.lead(&[2]);
+    for is_lost in [false, true] {
+        node.engine.handle_state_lost(is_lost);
+        node.engine.resign_without_state(node.now);
+        assert_eq!(node.engine.is_leader(), !is_lost);
+    }
+}
+
+#[test]
+fn a_node_without_its_state_acknowledges_no_removal_of_another_member() {
+    let mut node = without_state();
+    let removal = node.append(12, Some(at(2, 3)), &[membership_entry(12, 4, voters(&[1, 2]))], None);
+    node.flush_all();
+    assert_eq!(node.append_answer(removal), Some(AppendResult::Busy));
+    node.engine.handle_state_lost(false);
+    let again = node.append(12, Some(at(12, 4)), &[], None);
+    assert_eq!(node.append_answer(again), Some(AppendResult::Matched(Some(at(12, 4)))));
 }

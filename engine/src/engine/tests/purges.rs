@@ -185,6 +185,40 @@ fn a_follower_pins_no_more_bytes_than_the_limit() {
     assert_eq!(purged(&node), Some(13), "the follower would cost 900 bytes now: it gets the snapshot");
 }
 
+/// A leader that keeps entries for transfers. Node 3 receives a snapshot up to the entry 4, and 1,800 bytes follow it.
+fn sending_a_snapshot() -> Bench {
+    let mut node = leader(EngineConfig { purge_pin_bytes: 700, ..config(1) }, 9);
+    node.engine.keep_for_transfers(true);
+    let mut report = node.report_of(3, None, 1);
+    report.needed = 5;
+    node.engine.handle_replication_report(node.now, report);
+    node.engine.handle_snapshot_progress(node.now, 3, node.session(3));
+    propose(&mut node, 12);
+    snapshot(&mut node);
+    node
+}
+
+#[test]
+fn entries_behind_a_transfer_stay_beyond_the_limit_until_the_follower_has_caught_up() {
+    let mut node = sending_a_snapshot();
+    assert_eq!(purged(&node), Some(4));
+    node.report(3, Some(at(1, 10)), 1);
+    assert_eq!(purged(&node), Some(10), "it is still 1,200 bytes behind");
+    node.report(3, Some(at(1, 21)), 1);
+    propose(&mut node, 12);
+    snapshot(&mut node);
+    assert_eq!(purged(&node), Some(34), "the usual limit holds again");
+}
+
+#[test]
+fn entries_behind_a_transfer_go_when_the_disk_has_no_room() {
+    let mut node = sending_a_snapshot();
+    node.engine.keep_for_transfers(false);
+    propose(&mut node, 1);
+    snapshot(&mut node);
+    assert_eq!(purged(&node), Some(23));
+}
+
 #[test]
 fn a_new_leader_waits_for_its_followers_to_say_what_they_need_before_it_counts_bytes() {
     let mut node = leader(EngineConfig { purge_pin_bytes: 500, ..config(1) }, 9);

@@ -97,8 +97,9 @@ async fn receive(
     }
     arrived.progress.done();
     transfer.installs();
+    let length = arrived.content.written();
     let installed = offer.core.finish(arrived.sink).await;
-    stream.answer(group, offer.length, installed).await
+    stream.answer(group, length, installed).await
 }
 
 /// Tells the sender how much of the snapshot is here.

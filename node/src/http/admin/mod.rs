@@ -38,6 +38,7 @@ impl Replica {
             .route("/members/{id}/replace", post(operator::replace))
             .route("/transfer-leader", post(operator::transfer))
             .route("/raise-version", post(operator::raise_version))
+            .route("/raise-app-version", post(operator::raise_app_version))
             .route("/require-token", post(operator::require_token).delete(operator::require_token))
             .route("/snapshot", post(operator::snapshot))
             .route("/backup", get(operator::backup));

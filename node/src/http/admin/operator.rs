@@ -159,6 +159,17 @@ pub(super) async fn raise_version(
     }
 }
 
+pub(super) async fn raise_app_version(
+    State(weak): State<WeakNode>,
+    uri: Uri,
+) -> Result<Json<serde_json::Value>, AdminError> {
+    let (to, node) = (to(&uri, "VERSION")?, weak.node()?);
+    match node.order::<u16>(Order::RaiseAppVersion(to)).await {
+        Ok(version) => Ok(Json(serde_json::json!({ "app_version": version }))),
+        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+    }
+}
+
 pub(super) async fn require_token(
     State(weak): State<WeakNode>,
     method: Method,

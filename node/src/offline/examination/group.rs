@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use openraft_engine::LogId;
+use openraft_storage_sled::StateOwner;
 use serde::Serialize;
 
 use crate::observe::report::MemberStatus;
@@ -53,12 +54,41 @@ pub struct GroupExamination {
     /// Whether the node has left the group, or the group has ended. The next start removes what is left of
     /// it.
     pub has_ended: bool,
+    /// The state on disk, if the application keeps one. Once it is examined and sound, it counts as the
+    /// [`snapshot`](Self::snapshot). Otherwise that is its last checkpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<StateExamination>,
     /// The first entry of each leader in the log.
     #[serde(skip)]
     pub(crate) leader_starts: Vec<LogId<u64>>,
     /// Whether the state machine has the state up to `purged` in a place of its own.
     #[serde(skip)]
     pub(crate) has_own_snapshot: bool,
+}
+
+/// What a node has of a state on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct StateExamination {
+    /// The lengths of its files.
+    pub bytes: u64,
+    /// Whether it was read. That needs the application: see
+    /// [`Examination::read_with`](crate::Examination::read_with).
+    pub examined: bool,
+    /// The last entry that it has, if it was read and is sound.
+    pub applied: Option<LogId<u64>>,
+    /// Whether it was read, and a start would use it.
+    #[serde(skip)]
+    pub(crate) is_used: bool,
+    /// Whose it is, or should be.
+    #[serde(skip)]
+    pub(crate) owner: Option<StateOwner>,
+    /// Whether a crash may have come between its installation and its checkpoint.
+    #[serde(skip)]
+    pub(crate) lacks_checkpoint: bool,
+    /// Whether the store has a snapshot with a state in it, and not a checkpoint.
+    #[serde(skip)]
+    pub(crate) is_stored_whole: bool,
 }
 
 /// Why a replica takes no part in its group.

@@ -1,7 +1,9 @@
-//! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once.
+//! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once, and
+//! `state` a state on disk.
 
 pub(crate) mod group;
 pub(crate) mod reading;
+pub(crate) mod state;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,6 +16,7 @@ use serde::Serialize;
 use self::group::{GroupExamination, LogFault};
 use self::reading::{examine, has_ended};
 use super::any_types::Store;
+use crate::disk::database::StateOpener;
 use crate::parts::GROUP;
 
 /// What the directory of a node holds. The node must not run.
@@ -63,19 +66,36 @@ pub enum ExaminationError {
 }
 
 impl Examination {
-    /// Reads everything in the directory of a node that does not run.
+    /// Reads everything in the directory of a node that does not run, except a state on disk.
     ///
     /// # Errors
     /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other
     /// damage is a part of the result.
     pub async fn read(dir: impl AsRef<Path>) -> Result<Self, ExaminationError> {
+        Self::read_with(dir, None).await
+    }
+
+    /// Like [`read`](Self::read). With `opener`, it also reads each state on disk as for a snapshot, so that the
+    /// application finds its damage. It opens a copy in the system's temporary directory, which needs room for the
+    /// largest state.
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read), and if the application fails with another error than damage.
+    pub async fn read_with(
+        dir: impl AsRef<Path>,
+        opener: Option<&StateOpener>,
+    ) -> Result<Self, ExaminationError> {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;
-        Ok(Self::of(dir, &store).await?)
+        Ok(Self::of(dir, &store, opener).await?)
     }
 
     /// Reads everything in `store`, which was opened from `dir`.
-    pub(crate) async fn of(dir: &Path, store: &Store) -> Result<Self, StorageError> {
+    pub(crate) async fn of(
+        dir: &Path,
+        store: &Store,
+        opener: Option<&StateOpener>,
+    ) -> Result<Self, StorageError> {
         let Identity { replica, cluster_name, cluster_id } = store.identity();
         let mut damage = store.damage();
         if damage.is_empty() && store.is_set_back() {
@@ -91,7 +111,7 @@ impl Examination {
         numbers.extend(store.is_set_back().then_some(GROUP));
         let mut groups = Vec::new();
         for group in numbers {
-            groups.push(examine(store, group, records.get(&group)).await);
+            groups.push(examine(store, group, records.get(&group), opener).await?);
         }
         Ok(Self {
             dir: dir.to_owned(),

@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use openraft_adapters::{
-    EntryPayload, EntryRange, GroupRecord, GroupStage, LogState, RaftLogStorage, Snapshot,
+    EntryPayload, EntryRange, GroupRecord, GroupStage, LogState, RaftLogStorage, Snapshot, StorageError,
 };
 use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
 
 use super::group::{GroupExamination, LogFault};
 use crate::app::pipe::CHUNK_BYTES;
+use crate::disk::database::StateOpener;
 use crate::observe::report::MemberStatus;
 use crate::offline::any_types::{AnyTypes, Store};
 
@@ -23,7 +24,8 @@ pub(crate) async fn examine(
     store: &Store,
     group: u64,
     record: Option<&GroupRecord<BasicNode>>,
-) -> GroupExamination {
+    opener: Option<&StateOpener>,
+) -> Result<GroupExamination, StorageError> {
     // The records of a store that is set back may be old: the node may have joined the group again since it
     // has left it. Then it has a log.
     let is_in_doubt = |record: &GroupRecord<_>| {
@@ -42,23 +44,24 @@ pub(crate) async fn examine(
         None if snapshots.is_lost() => found.note_damaged_snapshot("the snapshot cannot be read".to_owned()),
         None => {}
     }
+    if let Ok(stated) = store.membership(group).await {
+        found.members = members(&stated.membership);
+    }
     let log = store.log(group);
     match log.log_state().await {
         Ok(state) => {
+            found.take_state_on_disk(store, record, &state, opener).await?;
             found.take_state(&state);
             found.take_entries(&*log, state.purged.next_index()..state.last_log_id.next_index()).await;
         }
         Err(error) => found.damage.push(error.to_string()),
-    }
-    if let Ok(stated) = store.membership(group).await {
-        found.members = members(&stated.membership);
     }
     if found.damage.len() > DESCRIBED {
         let more = found.damage.len() - DESCRIBED;
         found.damage.truncate(DESCRIBED);
         found.damage.push(format!("and {more} more"));
     }
-    found
+    Ok(found)
 }
 
 /// Whether the node has no replica of the group any more.
@@ -81,7 +84,7 @@ fn uncovered(purged: LogId<u64>) -> String {
 }
 
 /// The members as far as a membership describes them.
-fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
+pub(super) fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
     let members = membership.nodes().iter().map(|(id, member)| MemberStatus {
         id: *id,
         address: member.node.addr.clone(),
@@ -97,7 +100,9 @@ impl GroupExamination {
     /// If the directory has no snapshot for the purged entries, the state machine has it: that is no damage
     /// then.
     pub(crate) fn assume_own_snapshot(&mut self) {
-        if let (Some(purged), None, false) = (self.purged, self.snapshot, self.snapshot_is_damaged) {
+        if let (Some(purged), None, false) = (self.purged, self.snapshot, self.snapshot_is_damaged)
+            && self.state.is_none()
+        {
             self.has_own_snapshot = true;
             self.damage.retain(|damage| *damage != uncovered(purged));
         }
@@ -140,7 +145,7 @@ impl GroupExamination {
         }
     }
 
-    fn note_damaged_snapshot(&mut self, what: String) {
+    pub(super) fn note_damaged_snapshot(&mut self, what: String) {
         self.snapshot_is_damaged = true;
         self.damage.push(what);
     }

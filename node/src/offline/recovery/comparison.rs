@@ -87,6 +87,9 @@ impl Comparison {
         for (at, own) in found.iter().enumerate() {
             let others = [&found[..at], &found[at + 1..]].concat();
             let plan = RecoveryPlan::of(own, &others);
+            if let Some(reason) = plan.needs_application().filter(|_| found.len() > 1) {
+                return Self::apart(found, format!("in {}, {reason}", own.dir.display()));
+            }
             let mut choice = Choice::of(own, &plan);
             for GroupComparison { group, holds_most } in &mut groups {
                 let (kept, before) = (plan.last_kept(*group), choice.losses.len());

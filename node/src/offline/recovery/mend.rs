@@ -2,21 +2,21 @@
 
 use std::ops::Range;
 
-use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Snapshot, StorageError, flushed};
+use openraft_adapters::{
+    GroupRecord, GroupStage, GroupStore, Snapshot, SnapshotMetaOf, StorageError, flushed,
+};
 use openraft_engine::{LogIdOptionExt, SavedVote};
+use openraft_storage_sled::SnapshotWriter;
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::{Survivor, states};
 use crate::app::pipe::CHUNK_BYTES;
-use crate::offline::any_types::Store;
+use crate::offline::any_types::{AnyTypes, Store};
 use crate::offline::examination::reading::{examine, has_ended};
 use crate::parts::GROUP;
 
-/// Leaves each group of `store` with a state that has no gap, or removes it.
-pub(super) async fn carry_out(
-    plan: &RecoveryPlan,
-    store: &Store,
-    sources: &[Store],
-) -> Result<(), StorageError> {
+/// Notes in `store` what the plan may erase, before anything else is changed.
+pub(super) async fn mark(plan: &RecoveryPlan, store: &Store) -> Result<(), StorageError> {
     if plan.keeps_contradiction() && !store.is_recovering() {
         let log = store.log(GROUP);
         let vote = SavedVote::contradicted(log.log_state().await?.vote.vote);
@@ -27,6 +27,15 @@ pub(super) async fn carry_out(
         // has acknowledged.
         store.mark_set_back().await?;
     }
+    Ok(())
+}
+
+/// Leaves each group of `store` with a state that has no gap, or removes it.
+pub(super) async fn carry_out(
+    plan: &RecoveryPlan,
+    store: &Store,
+    sources: &[Survivor],
+) -> Result<(), StorageError> {
     for (group, group_plan) in &plan.groups {
         match group_plan {
             GroupPlan::Kept(kept) => mend(store, *group, kept, sources).await?,
@@ -36,7 +45,7 @@ pub(super) async fn carry_out(
     forget_removed(store).await
 }
 
-async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) -> Result<(), StorageError> {
+async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Survivor]) -> Result<(), StorageError> {
     let KeptState { replaced_from, snapshot, purge, fills, last, cut } = kept;
     if *snapshot == SnapshotStep::Keep && purge.is_none() && fills.is_empty() && cut.is_empty() {
         return Ok(());
@@ -61,12 +70,12 @@ async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) ->
         flushed(|io| log.purge(*upto, io)).await?;
     }
     for (indexes, source) in fills {
-        copy_entries(&sources[*source], store, group, indexes.clone()).await?;
+        copy_entries(&sources[*source].store, store, group, indexes.clone()).await?;
     }
     if !cut.is_empty() {
         flushed(|io| log.truncate(cut.start, io)).await?;
     }
-    let found = examine(store, group, None).await;
+    let found = examine(store, group, None, None).await?;
     if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(*last) {
         let reason = format!("it should be whole up to entry {}: {}", last.index, found.damage.join("; "));
         return Err(StorageError::message(format!("reading group {group} back"), reason));
@@ -74,18 +83,32 @@ async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Store]) ->
     Ok(())
 }
 
-async fn copy_snapshot(from: &Store, to: &Store, group: u64) -> Result<(), StorageError> {
-    let lacks = || {
-        StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it ends early")
-    };
-    let Snapshot { meta, source } = from.snapshots(group).current().ok_or_else(lacks)?;
+/// The writer for a snapshot that takes the place of the one in `to`.
+pub(super) async fn writer_in_place_of_own(
+    to: &Store,
+    group: u64,
+    meta: SnapshotMetaOf<AnyTypes>,
+) -> Result<SnapshotWriter<AnyTypes>, StorageError> {
     let snapshots = to.snapshots(group);
     // An older snapshot stays until the complete copy replaces it. Any other one is damaged, and the copy
     // would not replace it.
     if snapshots.current().is_none_or(|own| own.meta.last_log_id >= meta.last_log_id) {
         snapshots.remove_all().await?;
     }
-    let (mut writer, mut offset) = (snapshots.writer(meta), 0);
+    Ok(snapshots.writer(meta))
+}
+
+async fn copy_snapshot(source: &Survivor, to: &Store, group: u64) -> Result<(), StorageError> {
+    let (from, state) =
+        (&source.store, source.examination.group(group).and_then(|found| found.state.as_ref()));
+    if let Some(opener) = source.opener.as_ref().filter(|_| state.is_some_and(|state| state.is_used)) {
+        return states::export(from, to, group, opener).await;
+    }
+    let lacks = || {
+        StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it ends early")
+    };
+    let Snapshot { meta, source } = from.snapshots(group).current().ok_or_else(lacks)?;
+    let (mut writer, mut offset) = (writer_in_place_of_own(to, group, meta).await?, 0);
     while offset < source.len() {
         let piece = source.read_at(offset, CHUNK_BYTES).await?;
         if piece.is_empty() {

@@ -2,12 +2,14 @@
 //! from one.
 //!
 //! `plan` decides what becomes of each group of a directory, and `comparison` which directory to take. Both
-//! only compute. `keep` copies a damaged directory, and then `mend` carries out the plan.
+//! only compute. `keep` copies a damaged directory, and then `mend` carries out the plan, with `states`
+//! for those on disk.
 
 pub(crate) mod comparison;
 mod keep;
 mod mend;
 mod plan;
+mod states;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,7 @@ use self::plan::RecoveryPlan;
 use super::any_types::Store;
 use super::examination::{Examination, open};
 use crate::builder::check;
+use crate::disk::database::StateOpener;
 use crate::observe::report::{MemberStatus, NodeStatus};
 use crate::order::forward::Forwarder;
 use crate::order::whois::{self, Found};
@@ -69,6 +72,7 @@ pub struct Survivor {
     pub examination: Examination,
     /// It is opened read-only.
     store: Store,
+    opener: Option<StateOpener>,
 }
 
 /// Why a directory was not made into a cluster of its own. It is as it was, unless the error is `Storage` or
@@ -132,9 +136,21 @@ impl Survivor {
     /// # Errors
     /// If there is no store, it is in use or too damaged to open, or it was never part of a cluster.
     pub async fn open(dir: impl AsRef<Path>) -> Result<Self, RecoveryError> {
+        Self::open_with(dir, None).await
+    }
+
+    /// Like [`open`](Self::open). With `opener`, it also reads each state on disk, like
+    /// [`Examination::read_with`]. A recovery needs that if the directory is damaged.
+    ///
+    /// # Errors
+    /// Like [`open`](Self::open).
+    pub async fn open_with(
+        dir: impl AsRef<Path>,
+        opener: Option<&StateOpener>,
+    ) -> Result<Self, RecoveryError> {
         let dir = dir.as_ref().to_owned();
         let store = open(&dir, SledStore::open_read_only).await??;
-        let examination = Examination::of(&dir, &store).await?;
+        let examination = Examination::of(&dir, &store, opener).await?;
         let own = examination.group(GROUP).cloned().unwrap_or_default();
         if own.members.is_empty() && !examination.is_damaged() {
             return Err(RecoveryError::NoCluster { dir });
@@ -150,6 +166,7 @@ impl Survivor {
             examination,
             dir,
             store,
+            opener: opener.cloned(),
         })
     }
 
@@ -277,6 +294,12 @@ impl Survivor {
         GroupStore::records(&*self.store)?;
         let make_plan = if self.unfinished { RecoveryPlan::to_finish } else { RecoveryPlan::of };
         let plan = make_plan(&self.examination, &examined);
+        if let Some(reason) = plan.needs_application() {
+            return Err(RecoveryError::Damaged {
+                dir: self.dir,
+                reason: format!("{reason}. Nothing was changed"),
+            });
+        }
         if let Some(obstacle) = plan.obstacle() {
             let reason = format!(
                 "{obstacle}. Nothing was changed. Fill it from the directory of another node, recover that one instead, or \
@@ -341,15 +364,16 @@ impl Recovery {
     /// # Cancellation
     /// As after an error. Once something is cut off, the node takes no part in the old cluster any more.
     pub async fn carry_out(self) -> Result<(), RecoveryError> {
-        let Self { address, copy, plan, survivor: Survivor { dir, store: read_only, .. }, sources, .. } =
-            self;
+        let Self { address, copy, plan, survivor, sources, .. } = self;
+        let Survivor { dir, store: read_only, examination, opener, .. } = survivor;
         // Opening for writing may already reuse damaged files, so the copy comes first.
         if let Some(copy) = copy {
             keep::copy(&dir, &copy).await?;
         }
         drop(read_only);
         let store = open(&dir, SledStore::open_existing).await??;
-        let sources: Vec<_> = sources.into_iter().map(|source| source.store).collect();
+        mend::mark(&plan, &store).await?;
+        states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
         mend::carry_out(&plan, &store, &sources).await?;
         store.found_new_cluster(BasicNode::new(address)).await?;
         Ok(())

@@ -13,7 +13,7 @@ use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
 use crate::observe::report::MemberStatus;
 use crate::offline::examination::Examination;
-use crate::offline::examination::group::{GroupExamination, LogFault};
+use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
 use crate::parts::GROUP;
 
 type Id = LogId<u64>;
@@ -26,6 +26,8 @@ pub(super) struct RecoveryPlan {
     is_incomplete: bool,
     /// Whether a source may be of another history, and no other source continues the logs.
     is_contradicted: bool,
+    /// A group whose state on disk must be read before anything is changed, and was not.
+    unexamined: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -85,8 +87,21 @@ impl RecoveryPlan {
             });
             (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>(), &continuing))
         };
+        let groups: BTreeMap<_, _> = own.groups.iter().map(group_plan).collect();
+        let is_in_doubt = |group: &&GroupExamination| {
+            let is_plain = match &groups[&group.group] {
+                GroupPlan::Kept(kept) => kept.snapshot == SnapshotStep::Keep && kept.cut.is_empty(),
+                GroupPlan::Empty => true,
+                GroupPlan::GivenUp(_) => false,
+            };
+            // Otherwise the state may have entries that the log lacks.
+            let is_within_log =
+                |state: &StateExamination| is_plain && !own.is_incomplete() && !state.lacks_checkpoint;
+            group.state.as_ref().is_some_and(|state| !state.examined && !is_within_log(state))
+        };
         Self {
-            groups: own.groups.iter().map(group_plan).collect(),
+            unexamined: own.groups.iter().find(is_in_doubt).map(|group| group.group),
+            groups,
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
             is_incomplete: own.is_incomplete(),
             is_contradicted: !continuing.contains(&true)
@@ -97,11 +112,22 @@ impl RecoveryPlan {
     /// Why no node could start on the directory, whatever is cut off.
     pub(super) fn obstacle(&self) -> Option<String> {
         let reason = match self.groups.get(&GROUP) {
+            _ if self.unexamined.is_some() => return self.needs_application(),
             Some(GroupPlan::Kept(_)) => return None,
             Some(GroupPlan::GivenUp(reason)) => reason,
             Some(GroupPlan::Empty) | None => "its log is empty",
         };
         Some(format!("nothing of the group 0 can be used, because {reason}"))
+    }
+
+    /// Why only the application can recover the directory, if that is so.
+    pub(super) fn needs_application(&self) -> Option<String> {
+        self.unexamined.map(|group| {
+            format!(
+                "the state on disk of group {group} may have entries that its log lacks, and only the application can read \
+                 it: use `recover` of the application's own command line"
+            )
+        })
     }
 
     /// The last entry of `group` that the new cluster will have.
@@ -241,7 +267,7 @@ impl GroupPlan {
         let end = own.last_log_id.next_index().max(own.snapshot.next_index());
         for (source, other) in sources {
             let has_what_is_lost = |covered: &Id| continuing[*source] && covered.index >= end;
-            let fits = other.sound_snapshot().filter(|covered| {
+            let fits = other.copyable_snapshot().filter(|covered| {
                 Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
             });
             beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
@@ -422,6 +448,12 @@ impl GroupExamination {
         let before = self.damaged_entries.partition_point(|damaged| damaged.end <= index);
         (self.purged.next_index()..self.last_log_id.next_index()).contains(&index)
             && !self.damaged_entries.get(before).is_some_and(|damaged| damaged.contains(&index))
+    }
+
+    /// A checkpoint has no state in it, and only the application can copy the state itself.
+    fn copyable_snapshot(&self) -> Option<Id> {
+        self.sound_snapshot()
+            .filter(|_| self.state.as_ref().is_none_or(|state| state.is_used || state.is_stored_whole))
     }
 
     fn sound_snapshot(&self) -> Option<Id> {

@@ -1,11 +1,17 @@
 //! Stories of whole nodes on virtual time, and a few seeds of the simulation.
 
+mod lost_states;
+mod older_programs;
+mod on_disk;
+mod services;
+mod tools;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Consistency, Node, TestCluster};
-use openraft_node_simulation::{Ledger, Write, run};
+use openraft_node_simulation::{Ledger, Write, run, run_on_disk};
 use openraft_simulation::sim::Options;
 
 type Cluster = TestCluster<Ledger>;
@@ -18,6 +24,8 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     assert_eq!(first, again);
     assert_ne!(first.report.digest, other.report.digest);
     assert!(first.report.commits > 0);
+    let [on_disk, again] = [1, 1].map(|seed| run_on_disk(&Options::new(seed, 3_000)).unwrap());
+    assert!(on_disk == again && on_disk.report.digest != first.report.digest);
 }
 
 async fn value_on(cluster: &Cluster, id: u64) -> Option<u64> {

@@ -1,0 +1,40 @@
+//! The sessions as rows of a database, so that a transaction writes only those that have changed.
+
+use std::io;
+
+use super::{ClientSessions, Stored};
+use crate::{RaftTypeConfig, codec};
+
+impl<C: RaftTypeConfig> ClientSessions<C> {
+    /// How much time leaders have counted, in milliseconds. Store it with the [rows](Self::take_rows).
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// The rows that have changed since the last call or [`read_rows`](Self::read_rows), or else all of them.
+    /// Each has the id of its session, and its bytes, or `None` if it must be deleted. Store them in the
+    /// transaction that has the effects of the entries.
+    pub fn take_rows(&mut self) -> Vec<(u128, Option<Vec<u8>>)> {
+        let changed = self.changed.replace(Default::default());
+        let changed = changed.unwrap_or_else(|| self.by_client.keys().copied().collect());
+        let row = |id: &u128| Some(codec::encode_value(&self.by_use[self.by_client.get(id)?]));
+        changed.iter().map(|id| (*id, row(id))).collect()
+    }
+
+    /// Replaces the sessions by those in `rows`, which may come in any order.
+    ///
+    /// # Errors
+    /// If a row is no session. Then the present ones stay.
+    pub fn read_rows<'a>(
+        &mut self,
+        time_ms: u64,
+        rows: impl IntoIterator<Item = &'a [u8]>,
+    ) -> io::Result<()> {
+        let sessions = rows.into_iter().map(codec::decode_value).collect::<Result<_, _>>();
+        let sessions = sessions
+            .map_err(|cause| io::Error::other(format!("a client session cannot be decoded: {cause}")))?;
+        self.replace(Stored { time_ms, sessions })?;
+        self.changed = Some(Default::default());
+        Ok(())
+    }
+}

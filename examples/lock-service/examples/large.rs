@@ -1,0 +1,262 @@
+//! Measures the service with a large state and many groups, in real processes on this machine. `docs/performance.md`
+//! has the results. `large [MIB]` runs everything, and `large speed` only the comparison with a state in memory.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+// Real processes keep real time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use lock_service::{Answer, Command, Event, Locks, Query, Reply, end_expired_locks};
+use openraft_node::{
+    App, Backup, Client, Consistency, Examination, LogId, Node, Opening, StateError, StateOpener, Survivor,
+};
+use openraft_test_support::http::request;
+use openraft_test_support::nodes::NodeProcesses;
+use openraft_test_support::ports::addresses;
+use serde::{Deserialize, Serialize};
+
+const GROUPS: u64 = 100;
+const CLIENTS: u64 = 64;
+const VALUE_BYTES: usize = 3_000;
+
+fn open(opening: &Opening) -> Result<Locks, StateError> {
+    Locks::open(opening, if opening.group == 0 { 32 << 20 } else { 256 << 10 })
+}
+
+/// What the service does for `Set`, with its state in memory.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct InMemory {
+    values: BTreeMap<String, Option<String>>,
+    events: VecDeque<Event>,
+}
+
+impl App for InMemory {
+    type Command = Command;
+    type Reply = Reply;
+    type Query = Query;
+    type Answer = Answer;
+
+    fn apply(&mut self, _: LogId<u64>, command: &Command) -> Reply {
+        let Command::Set { name, value, .. } = command else { return Reply::Refused { lock: None } };
+        self.values.insert(name.clone(), value.clone());
+        self.events.push_back(Event::Set(name.clone()));
+        self.events.drain(..self.events.len().saturating_sub(10_000));
+        Reply::Done
+    }
+
+    fn query(&self, query: Query) -> Answer {
+        Answer::Value(if let Query::Get { name } = query {
+            self.values.get(&name).cloned().flatten()
+        } else {
+            None
+        })
+    }
+}
+
+/// `KIND ID DIRECTORY ADDRESS…`: a node. The fourth joins the others, and the first creates the groups.
+async fn serve(arguments: &[String]) {
+    let [kind, id, dir, all @ ..] = arguments else { panic!("{arguments:?}") };
+    let (id, founders) = (id.parse::<u64>().unwrap(), (1..=3).zip(all));
+    if kind == "memory" {
+        let node =
+            Node::<InMemory>::builder(id, dir).serve_clients().cluster(founders).start().await.unwrap();
+        panic!("{}", node.stopped().await);
+    }
+    let builder = Node::builder_on_disk(id, dir, open).serve_clients().while_leader(end_expired_locks);
+    let builder = if id == 4 { builder.listen(&all[3]).join(&all[..3]) } else { builder.cluster(founders) };
+    let node = builder.start().await.unwrap();
+    for group in (1..=GROUPS).filter(|_| kind == "groups") {
+        node.ready().await.unwrap();
+        let groups = node.groups();
+        if id == 1 { groups.lead(group).await } else { groups.join(group, &all[..1]).await }.unwrap();
+    }
+    panic!("{}", node.stopped().await);
+}
+
+struct Cluster {
+    nodes: NodeProcesses,
+    addresses: Vec<String>,
+}
+
+impl Cluster {
+    fn start(kind: &str) -> Self {
+        let mut cluster = Self {
+            nodes: NodeProcesses::default(),
+            addresses: addresses(4).into_iter().map(|it| it.1).collect(),
+        };
+        (1..=3).for_each(|id| cluster.launch(kind, id, &id.to_string()));
+        cluster
+    }
+
+    fn launch(&mut self, kind: &str, id: usize, dir: &str) {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.args(["node", kind, &id.to_string()]).arg(self.nodes.dir().join(dir)).args(&self.addresses);
+        self.nodes.start(id, &mut command);
+    }
+
+    fn client(&self) -> Client<Locks> {
+        Client::connect(&self.addresses[..3]).within(Duration::from_secs(120))
+    }
+
+    /// Waits until node `id` itself has the first value of `group`.
+    async fn reads(&self, id: usize, group: u64) {
+        let client =
+            Client::<Locks>::connect([&self.addresses[id - 1]]).group(group).within(Duration::from_secs(600));
+        let answer = client.read(Query::Get { name: name(0) }, Consistency::Linearizable).await.unwrap();
+        assert!(matches!(answer, Answer::Value(Some(_))), "node {id}, group {group}: {answer:?}");
+    }
+
+    fn anonymous_mib(&self, id: usize) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.nodes.pid(id))).unwrap();
+        let kib = status
+            .lines()
+            .find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse::<u64>().ok());
+        kib.unwrap() >> 10
+    }
+
+    /// Runs `work`, and prints how long it took and the most memory that one of the nodes `1..=nodes` had.
+    async fn step<T>(&self, what: &str, nodes: usize, work: impl Future<Output = T>) -> T {
+        let (begun, mut most) = (Instant::now(), 0);
+        let sampling = async {
+            loop {
+                most = (1..=nodes).map(|id| self.anonymous_mib(id)).fold(most, u64::max);
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let done = tokio::select! { biased; never = sampling => never, done = work => done };
+        println!("{what}: {:.2} s, at most {most} MiB", begun.elapsed().as_secs_f64());
+        done
+    }
+}
+
+fn name(number: u64) -> String {
+    format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+/// Sets the names from 0 on, and begins again after `names` of them, until `count` writes are done.
+async fn write(client: &Client<Locks>, count: u64, names: u64, bytes: usize) {
+    let next = AtomicU64::new(0);
+    join_all((0..CLIENTS).map(|_| async {
+        while let Some(number) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count) {
+            client
+                .write(Command::Set {
+                    name: name(number % names),
+                    value: Some("x".repeat(bytes)),
+                    token: None,
+                })
+                .await
+                .unwrap();
+        }
+    }))
+    .await;
+}
+
+fn bytes_in(dir: &Path) -> u64 {
+    let size =
+        |path: &Path| if path.is_dir() { bytes_in(path) } else { path.metadata().map_or(0, |it| it.len()) };
+    std::fs::read_dir(dir).unwrap().map(|entry| size(&entry.unwrap().path())).sum()
+}
+
+async fn speed() {
+    for _ in 0..3 {
+        let mut rates = Vec::new();
+        for kind in ["memory", "disk"] {
+            let (cluster, count) = (Cluster::start(kind), 60_000);
+            let client = cluster.client();
+            write(&client, 1_000, 10_000, 100).await;
+            let begun = Instant::now();
+            write(&client, count, 10_000, 100).await;
+            rates.push(count as f64 / begun.elapsed().as_secs_f64());
+        }
+        println!(
+            "writes a second: {:.0} in memory, {:.0} on disk: {:.2}",
+            rates[0],
+            rates[1],
+            rates[1] / rates[0]
+        );
+    }
+}
+
+async fn large(mib: u64) {
+    let (mut cluster, names) = (Cluster::start("disk"), (mib << 20) / VALUE_BYTES as u64);
+    let (client, dir) = (cluster.client(), cluster.nodes.dir().to_owned());
+    cluster.step(&format!("{mib} MiB written"), 3, write(&client, names, names, VALUE_BYTES)).await;
+    // A cluster with groups has no backup.
+    let mut curl = tokio::process::Command::new("curl");
+    curl.arg("-sSfo").arg(dir.join("backup")).arg(format!("http://{}/node/v1/backup", cluster.addresses[0]));
+    assert!(cluster.step("backup", 3, curl.status()).await.unwrap().success());
+
+    cluster.nodes.kill(&[1, 2, 3]);
+    (1..=3).for_each(|id| cluster.launch("groups", id, &id.to_string()));
+    let in_groups = async {
+        for group in 1..=GROUPS {
+            client
+                .group(group)
+                .write(Command::Set { name: name(0), value: Some("x".into()), token: None })
+                .await
+                .unwrap();
+            join_all((1..=3).map(|id| cluster.reads(id, group))).await;
+        }
+    };
+    cluster.step("100 groups made", 3, in_groups).await;
+
+    write(&client, 5_000, names, VALUE_BYTES).await;
+    let status = request(&cluster.addresses[2], "GET", "/node/v1/status", b"").unwrap().json();
+    let follower = if status["role"] == "leader" { 2 } else { 3 };
+    cluster.nodes.kill(&[follower]);
+    cluster.launch("groups", follower, &follower.to_string());
+    cluster.step("a killed follower reads again", 3, cluster.reads(follower, 0)).await;
+
+    cluster.launch("disk", 4, "4");
+    let joining = async {
+        tokio::select! { () = cluster.reads(4, 0) => {}, () = write(&client, u64::MAX, 10_000, VALUE_BYTES) => {} }
+    };
+    cluster.step("a fourth node joins under writes", 4, joining).await;
+    cluster.step("100,000 further writes", 4, write(&client, 100_000, 10_000, VALUE_BYTES)).await;
+    println!(
+        "node 1 has {} MiB of states, and {} KiB of snapshots",
+        bytes_in(&dir.join("1/app-states")) >> 20,
+        bytes_in(&dir.join("1/snapshots")) >> 10
+    );
+
+    cluster.nodes.kill(&[1, 2, 3, 4]);
+    let (opener, first) = (StateOpener::new(open), dir.join("1"));
+    assert!(
+        !cluster.step("doctor", 0, Examination::read_with(&first, Some(&opener))).await.unwrap().is_damaged()
+    );
+    let recover = async { Survivor::open(&first).await?.found_new_cluster(None).await };
+    cluster.step("recover, without the application", 0, recover).await.unwrap();
+    cluster.launch("disk", 1, "1");
+    cluster
+        .step("the recovered node reads", 1, join_all([0, GROUPS].map(|group| cluster.reads(1, group))))
+        .await;
+    cluster.nodes.kill(&[1]);
+    let restore = async {
+        Backup::open(dir.join("backup"))
+            .await?
+            .restore(dir.join("restored"), 1, &cluster.addresses[0], None)
+            .await
+    };
+    cluster.step("restore", 0, restore).await.unwrap();
+    cluster.launch("disk", 1, "restored");
+    cluster.step("the restored node reads", 1, cluster.reads(1, 0)).await;
+}
+
+#[tokio::main]
+async fn main() {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.first().map(String::as_str) {
+        Some("node") => {
+            openraft_logs::start("info");
+            serve(&arguments[1..]).await;
+        }
+        Some("speed") => speed().await,
+        mib => {
+            large(mib.map_or(1_024, |mib| mib.parse().expect("a number of MiB, or `speed`"))).await;
+            speed().await;
+        }
+    }
+}

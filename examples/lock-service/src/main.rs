@@ -1,0 +1,122 @@
+//! The node, the client, and the operator's commands.
+
+use std::path::PathBuf;
+
+use clap::{CommandFactory, FromArgMatches, Parser};
+use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
+use openraft_ctl::exit::Failure;
+use openraft_ctl::output::say;
+use openraft_ctl::serve::{ClusterList, Stop, start_failure};
+use openraft_ctl::{Commands, Environment, Program};
+use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
+
+const ENDPOINTS: &str = "127.0.0.1:7801,127.0.0.1:7802,127.0.0.1:7803";
+const PROGRAM: Program = Program {
+    name: "lock-service",
+    endpoints: Some(ENDPOINTS),
+    environment: Environment {
+        endpoints: "LOCKS_ENDPOINTS",
+        tls_cert: "LOCKS_TLS_CERT",
+        tls_key: "LOCKS_TLS_KEY",
+        tls_ca: "LOCKS_TLS_CA",
+        token_file: "LOCKS_TOKEN_FILE",
+    },
+    start: |node| {
+        format!("Start it with\n  lock-service serve {0} DIRECTORY {0}={1}\n", node.id, node.address)
+    },
+};
+
+/// Names, locks and watches. Clients ask the nodes in LOCKS_ENDPOINTS, or those on the ports 7801 to 7803.
+#[derive(Parser)]
+enum Cli {
+    /// Run the node ID on the directory DATA. CLUSTER has ID=HOST:PORT for the first nodes, or for this one with --join.
+    Serve {
+        id: u64,
+        data: PathBuf,
+        cluster: ClusterList,
+        #[arg(long)]
+        join: Option<String>,
+    },
+    /// Set a name, or delete it if no value is given.
+    Set {
+        name: String,
+        value: Option<String>,
+        #[arg(long)]
+        token: Option<u64>,
+    },
+    /// Print the value of a name.
+    Get { name: String },
+    /// Lock a name or renew the lock, and print its token.
+    Lock { name: String, holder: String, ttl_ms: u64 },
+    /// End a lock.
+    Unlock { name: String, token: u64 },
+    /// Print the changes after the one with this number, as they come.
+    Watch { after: u64 },
+    #[command(flatten)]
+    Operator(Commands),
+}
+
+#[tokio::main]
+async fn main() -> std::process::ExitCode {
+    let cli = Cli::from_arg_matches(&PROGRAM.prepare(Cli::command()).get_matches())
+        .unwrap_or_else(|error| error.exit());
+    openraft_logs::start(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
+    run(cli).await.map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
+}
+
+async fn run(cli: Cli) -> Result<(), Failure> {
+    let open = |opening: &Opening| Locks::open(opening, 32 << 20);
+    let client =
+        Client::<Locks>::connect(std::env::var("LOCKS_ENDPOINTS").as_deref().unwrap_or(ENDPOINTS).split(','));
+    let read = async |query| client.read(query, Consistency::Linearizable).await.map_err(error);
+    let command = match cli {
+        Cli::Serve { id, data, cluster, join } => {
+            let mut stop = Stop::listen()?;
+            let builder =
+                Node::builder_on_disk(id, data, open).serve_clients().while_leader(end_expired_locks);
+            let builder = match (join, cluster.iter().find(|(listed, _)| *listed == id)) {
+                (Some(member), Some((_, own))) => builder.listen(own).join([member]),
+                _ => builder.cluster(cluster.iter()),
+            };
+            let node = builder.start().await.map_err(start_failure)?;
+            tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
+            return node.shutdown().await.map_err(error);
+        }
+        Cli::Operator(command) => return command.run_with(&PROGRAM, &StateOpener::new(open)).await,
+        Cli::Get { name } => match read(Query::Get { name }).await? {
+            Answer::Value(Some(value)) => return say(value + "\n"),
+            _ => return Err(error("the name has no value")),
+        },
+        Cli::Watch { mut after } => {
+            let mut index = 0;
+            while let Answer::Events(events) = read(Query::Events { after }).await? {
+                match events.first() {
+                    None => index = client.applied_beyond(index).await.map_err(error)?,
+                    Some((first, _)) if *first > after + 1 => {
+                        return Err(error(format!("the oldest change is {first}")));
+                    }
+                    Some(_) => after += events.len() as u64,
+                }
+                events.iter().try_for_each(|(number, event)| say(format!("{number} {event:?}\n")))?;
+            }
+            return Err(error("the nodes run another program"));
+        }
+        Cli::Set { name, value, token } => Command::Set { name, value, token },
+        Cli::Lock { name, holder, ttl_ms } => Command::Acquire { name, holder, ttl_ms },
+        Cli::Unlock { name, token } => Command::Release { name, token },
+    };
+    match client.write(command).await {
+        Ok(Reply::Done) => Ok(()),
+        Ok(Reply::Granted { token }) => say(format!("{token}\n")),
+        Ok(Reply::Refused { lock: Some(lock) }) => {
+            Err(Failure::Refused(format!("{:?} has the lock", lock.holder)))
+        }
+        Ok(Reply::Refused { lock: None }) => Err(Failure::Refused("the lock has ended".to_owned())),
+        Err(unknown @ WriteError::OutcomeUnknown { .. }) => Err(Failure::OutcomeUnknown(unknown.to_string())),
+        Err(other) => Err(error(other)),
+    }
+}
+
+fn error(cause: impl ToString) -> Failure {
+    Failure::error(cause.to_string())
+}

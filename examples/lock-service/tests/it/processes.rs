@@ -1,0 +1,93 @@
+//! Real processes: the commands of the README, kills, and the operator's tools.
+
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use openraft_test_support::http::request;
+use openraft_test_support::nodes::NodeProcesses;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::eventually;
+
+struct Service {
+    nodes: NodeProcesses,
+    addresses: Vec<(u64, String)>,
+}
+
+impl Service {
+    fn command(&self) -> Command {
+        let endpoints: Vec<_> = self.addresses.iter().map(|(_, address)| address.as_str()).collect();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lock-service"));
+        command.env("LOCKS_ENDPOINTS", endpoints.join(",")).current_dir(self.nodes.dir());
+        command
+    }
+
+    fn serve(&mut self, id: usize, dir: &str, members: &[usize]) {
+        let list: Vec<_> = members.iter().map(|id| format!("{id}={}", self.addresses[id - 1].1)).collect();
+        let mut command = self.command();
+        self.nodes.start(id, command.args(["serve", &id.to_string(), dir, &list.join(",")]));
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command().args(line.split(' ')).output().unwrap()
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Waits until node `id` itself answers.
+    fn value_on(&self, id: usize) -> String {
+        let read = || {
+            request(&self.addresses[id - 1].1, "POST", "/node/v1/app/read", br#"{"Get":{"name":"a"}}"#).ok()
+        };
+        eventually("an answer", || read().filter(|answer| answer.status == 200)).text()
+    }
+
+    fn database(&self, dir: &str) -> PathBuf {
+        let states = std::fs::read_dir(self.nodes.dir().join(dir).join("app-states/0")).unwrap();
+        states.map(|entry| entry.unwrap().path().join("locks.redb")).find(|path| path.exists()).unwrap()
+    }
+}
+
+#[test]
+fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered() {
+    let mut service = Service { nodes: NodeProcesses::default(), addresses: addresses(3) };
+    (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
+    service.value_on(1);
+    let token = service.ok("lock a me 600000");
+    assert_eq!(service.run("set a other").status.code(), Some(4));
+    service.ok(&format!("set a a-value-to-find --token {}", token.trim()));
+    const VALUE: &str = r#"{"Value":"a-value-to-find"}"#;
+    (1..=3).for_each(|id| assert_eq!(service.value_on(id), VALUE));
+    service.ok("snapshot");
+    service.ok("backup saved");
+
+    service.nodes.kill(&[1, 2, 3]);
+    let mut bytes = std::fs::read(service.database("2")).unwrap();
+    let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"a-value-to-find")).collect();
+    found.into_iter().for_each(|at| bytes[at] ^= 1);
+    std::fs::write(service.database("2"), &bytes).unwrap();
+    let doctor = service.run("doctor 2");
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the state is damaged"), "{doctor:?}");
+    assert_eq!(std::fs::read(service.database("2")).unwrap(), bytes, "it has only looked");
+    assert!(service.ok("doctor 1").contains("Every checksum is right"));
+
+    (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
+    (1..=3).for_each(|id| assert_eq!(service.value_on(id), VALUE));
+    service.nodes.stop(2, "TERM");
+    assert!(service.nodes.dir().join("2/set-aside-state-0-1/locks.redb").exists());
+
+    service.nodes.kill(&[1, 3]);
+    service.ok("recover --new-cluster 2");
+    service.serve(2, "2", &[2]);
+    assert_eq!(service.value_on(2), VALUE);
+    service.nodes.kill(&[2]);
+
+    service.ok(&format!("restore saved --data restored --id 3 --address {}", service.addresses[2].1));
+    service.serve(3, "restored", &[3]);
+    assert_eq!(service.value_on(3), VALUE);
+    assert_eq!(service.ok("lock a me 600000"), token);
+}

@@ -1,0 +1,122 @@
+//! What the handles and the builder need of a state, whether it is in memory or on disk.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use async_trait::async_trait;
+use openraft_adapters::{RaftStateMachine, SnapshotStore};
+use openraft_client::{Protocol, ReadError};
+use tokio::sync::Notify;
+
+use super::limit::StateLimit;
+use super::types::NodeTypes;
+
+/// The state of one replica, as its readers see it.
+#[async_trait]
+pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
+    fn gauges(&self) -> &Gauges;
+
+    /// Fails if a query would, so that a read need not wait for its confirmation.
+    fn check(&self) -> Result<(), ReadError>;
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError>;
+}
+
+pub(crate) type SharedState<A> = Arc<dyn AnyState<A>>;
+
+/// Gives a state its type back.
+pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Arc<T> {
+    let state: Arc<dyn Any + Send + Sync> = state;
+    state.downcast().unwrap_or_else(|_| panic!("{OTHER_KIND}"))
+}
+
+/// Only a type that implements both traits can meet this.
+pub(crate) const OTHER_KIND: &str =
+    "a call for an App was made on a node of a DiskApp, or the other way round";
+
+/// How far a state is, and how large. Its state machine notes both when readers can see the change.
+#[derive(Default)]
+pub(crate) struct Gauges {
+    /// The index after the last applied entry.
+    applied_end: AtomicU64,
+    /// The size in bytes, plus one. 0 if it is not known.
+    size: AtomicU64,
+    changed: Notify,
+}
+
+impl Gauges {
+    /// With `None`, the last size stays.
+    pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
+        if let Some(size) = size {
+            self.size.store(size.saturating_add(1), Ordering::Relaxed);
+        }
+        self.applied_end.store(applied_end, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn size(&self) -> Option<u64> {
+        self.size.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    pub(crate) fn applied(&self) -> Option<u64> {
+        self.applied_end.load(Ordering::SeqCst).checked_sub(1)
+    }
+
+    /// Waits until the entry at `index` is applied, and returns the last one that is.
+    pub(crate) async fn reaches(&self, index: u64) -> u64 {
+        loop {
+            let changed = self.changed.notified();
+            match self.applied() {
+                Some(applied) if applied >= index => return applied,
+                _ => changed.await,
+            }
+        }
+    }
+}
+
+/// Makes the states of a node, and their state machines.
+pub(crate) trait StateKind<A: Protocol>: Send + Sync {
+    fn new_state(&self) -> SharedState<A>;
+
+    /// Whether such a state knows its size without [`StateSettings::size`].
+    fn measures_itself(&self) -> bool;
+
+    /// `state` must come from [`new_state`](Self::new_state).
+    fn machine(
+        &self,
+        context: &Arc<Context<A>>,
+        group: u64,
+        state: SharedState<A>,
+        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    ) -> Box<dyn RaftStateMachine<NodeTypes<A>>>;
+}
+
+/// What the state machines of a node share.
+pub(crate) struct Context<A: Protocol> {
+    pub(crate) settings: StateSettings<A>,
+    pub(crate) known_app_version: u16,
+    #[cfg(feature = "sled")]
+    pub(crate) env: openraft_adapters::Env,
+    #[cfg(feature = "sled")]
+    pub(crate) state_hash_every: Option<u64>,
+    #[cfg(feature = "sled")]
+    pub(crate) disk: crate::observe::report::DiskCounters,
+    /// It leads nowhere if the node has stores of its own.
+    #[cfg(feature = "sled")]
+    pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,
+}
+
+/// The methods of [`NodeBuilder`](crate::NodeBuilder) explain the fields.
+#[allow(clippy::type_complexity)]
+pub(crate) struct StateSettings<A: Protocol> {
+    pub(crate) attach: Option<Box<dyn Fn(&mut A, u64) + Send + Sync>>,
+    pub(crate) size: Option<fn(&A) -> u64>,
+    pub(crate) limit: Option<StateLimit<A>>,
+}
+
+impl<A: Protocol> Default for StateSettings<A> {
+    fn default() -> Self {
+        Self { attach: None, size: None, limit: None }
+    }
+}

@@ -1,0 +1,113 @@
+//! `DiskApp`: the trait for an application whose state is in a database.
+
+use std::io::{Read, Write};
+use std::path::PathBuf;
+
+use openraft_client::Protocol;
+
+use super::batch::Batch;
+use super::error::StateError;
+
+/// A replicated application whose state is in a database with transactions and read views. The value that
+/// implements this trait is the open database of one replica.
+/// [`Node::builder_on_disk`](crate::Node::builder_on_disk) runs it. `docs/state-on-disk.md` builds a service on it,
+/// and `DiskSuite`, of the feature `testing`, checks an implementation.
+///
+/// The database also keeps a few *records* for the library: pairs of bytes, which say what is applied and which
+/// sessions clients have. Give them a table of their own.
+///
+/// All calls run on threads that may block. `apply`, `sync` and `restore` are called one at a time. Views are
+/// opened and used beside them, each on one thread. The value is dropped after its last view.
+pub trait DiskApp: Protocol + Sized {
+    /// A read transaction.
+    type View;
+
+    /// Applies a batch in one transaction: [runs](Batch::run) it, stores the records that this returns, and
+    /// commits. After a crash, the database must have all of a batch or nothing of it, and no batch without those
+    /// before it. The commit need not be durable: the log has the commands until the next [`sync`](Self::sync).
+    ///
+    /// Commands must be deterministic, like those of [`App::apply`](crate::App::apply). If the application
+    /// refuses a command, return this as the reply.
+    ///
+    /// # Errors
+    /// If the database fails. See [`StateError`].
+    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError>;
+
+    /// Makes everything durable that was committed. The node calls this before it purges its log, and so often
+    /// that a restart has little to apply again.
+    ///
+    /// # Errors
+    /// If the database fails.
+    fn sync(&self) -> Result<(), StateError>;
+
+    /// Opens a view. It must show every batch whose `apply` has returned, and must never change.
+    ///
+    /// # Errors
+    /// If the database fails.
+    fn view(&self) -> Result<Self::View, StateError>;
+
+    /// Returns all records in the view, in any order.
+    ///
+    /// # Errors
+    /// If the database fails.
+    #[allow(clippy::type_complexity)]
+    fn records(view: &Self::View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError>;
+
+    /// Answers a query. For large answers, see [`Group::stream`](crate::Group::stream).
+    ///
+    /// # Errors
+    /// If the database fails.
+    fn query(view: &Self::View, query: Self::Query) -> Result<Self::Answer, StateError>;
+
+    /// Writes the state in the view, without the records, for a peer or a backup. `out` blocks while the receiver
+    /// is slow. The same view must give the same bytes: a transfer that broke begins again, and skips what has
+    /// arrived. Backups last, so write a version number first.
+    ///
+    /// # Errors
+    /// If the database or `out` fails.
+    fn snapshot(view: &Self::View, out: &mut dyn Write) -> Result<(), StateError>;
+
+    /// Reads what [`snapshot`](Self::snapshot) wrote, to its end, perhaps in an earlier version of your program.
+    /// The node calls this only on a new database in an empty directory, which it uses only if this succeeds.
+    /// So this need be neither atomic nor durable, and may use many transactions.
+    ///
+    /// # Errors
+    /// If the database or `input` fails, or the content is not valid.
+    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError>;
+
+    /// The size of the state in bytes, for the metrics and the [limit](crate::NodeBuilder::state_limit). With a
+    /// limit, this is called after each batch. `None`, the default, stands for the lengths of the files: most
+    /// databases do not shorten these when data is deleted.
+    ///
+    /// # Errors
+    /// If the database fails.
+    fn size(view: &Self::View) -> Result<Option<u64>, StateError> {
+        let _ = view;
+        Ok(None)
+    }
+
+    /// A hash of the state, by which nodes find commands that are not deterministic. It is called at the indexes
+    /// that `Config::state_hash_every` selects, and commands wait meanwhile. Default: none.
+    ///
+    /// # Errors
+    /// If the database fails.
+    fn hash(view: &Self::View) -> Result<Option<u64>, StateError> {
+        let _ = view;
+        Ok(None)
+    }
+
+    /// Whether the files are opened through `adapters::system::fs`, which a simulation replaces.
+    #[doc(hidden)]
+    const USES_SIMULATED_FILES: bool = false;
+}
+
+/// Which database is to be opened. The same group may have two open at a time, in different directories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Opening {
+    /// The group.
+    pub group: u64,
+    /// An existing directory for all files of the database. If it is empty, create an empty state in it. The
+    /// node moves it while it is closed, and removes it with the replica. So do not store its path.
+    pub directory: PathBuf,
+}

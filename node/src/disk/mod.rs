@@ -1,0 +1,26 @@
+//! Runs a [`DiskApp`]: an application that keeps its state in a database of its own.
+//!
+//! - `app` is the trait, with its `batch` and its `error`. `records` are what the library keeps in the
+//!   database.
+//! - `machine` is the state machine. `start` opens its database, and `verdict` decides what to do with it.
+//! - `state` is what the machine shares with readers, peers and the core. `site` opens and creates databases,
+//!   and `database` hides their type.
+//! - `outgoing` streams from a read view, and `incoming` into a new database.
+//! - `checkpoint` is what stands in the store in the place of a snapshot.
+//! - `reader` answers queries. `offline` reads the state of a node that does not run.
+
+pub(crate) mod app;
+pub(crate) mod batch;
+pub(crate) mod checkpoint;
+pub(crate) mod database;
+pub(crate) mod error;
+mod incoming;
+pub(crate) mod machine;
+pub(crate) mod offline;
+mod outgoing;
+pub(crate) mod reader;
+pub(crate) mod records;
+mod site;
+mod start;
+mod state;
+pub(crate) mod verdict;

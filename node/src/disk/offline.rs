@@ -1,0 +1,59 @@
+//! Reads the state on disk of a node that does not run. All calls block.
+//!
+//! A database may write when it is opened, so whatever only looks opens a temporary copy.
+
+use std::io::{self, Write};
+
+use openraft_storage_sled::{StateCopy, StateOwner, StatePlace};
+
+use super::database::{Export, StateOpener};
+use super::error::StateError;
+use super::records::{Meta, Position};
+pub(crate) use super::start::{OF_ANOTHER_HISTORY, why_lost};
+
+/// The state that counts in one place, and how to open it.
+#[derive(Clone)]
+pub(crate) struct StoredState {
+    pub(crate) opener: StateOpener,
+    pub(crate) place: StatePlace,
+    pub(crate) number: u64,
+}
+
+impl StoredState {
+    fn copy(&self) -> Result<StateCopy, StateError> {
+        match self.place.temporary_copy(self.number)? {
+            (copy, 0) => Ok(copy),
+            (_, blocks) => Err(StateError::damaged(format!("the disk cannot read {blocks} of its blocks"))),
+        }
+    }
+
+    /// Writes the whole state as a snapshot. `begin` gets its description first, and says where to write.
+    pub(crate) fn export<W: Write>(&self, begin: impl FnOnce(Meta) -> W) -> Result<Position, StateError> {
+        let copy = self.copy()?;
+        let database = self.opener.open(self.place.group(), copy.path())?;
+        let export = Export::of(&*database)?;
+        let mut out = begin(export.position.meta());
+        export.write(&mut out)?;
+        out.flush()?;
+        Ok(export.position.clone())
+    }
+
+    /// Reads the whole state, and returns how far it is. It is of no use if it is not that of `owner`.
+    pub(crate) fn examine(&self, owner: Option<StateOwner>) -> Result<Position, StateError> {
+        let position = self.export(|_| io::sink())?;
+        match owner.filter(|owner| *owner != position.owner) {
+            Some(owner) if !self.place.was_owned_by(position.owner)? => {
+                Err(StateError::damaged(super::start::foreign(position.owner, owner)))
+            }
+            _ => Ok(position),
+        }
+    }
+
+    /// Opens the state itself, and makes it durable.
+    pub(crate) fn sync(&self) -> Result<Position, StateError> {
+        self.place.forget_cached(self.number)?;
+        let database = self.opener.open(self.place.group(), &self.place.state(self.number))?;
+        database.sync()?;
+        Ok(Export::of(&*database)?.position.clone())
+    }
+}

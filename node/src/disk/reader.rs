@@ -1,0 +1,124 @@
+//! `DiskReader`: answers queries from read views, beside the writes.
+
+use std::io::Write;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{BoxStream, try_unfold};
+use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
+use openraft_client::{Consistency, ReadError};
+use tokio::sync::Semaphore;
+
+use super::app::DiskApp;
+use super::error::StateError;
+use super::outgoing::{self, Patience};
+use super::state::DiskState;
+use crate::app::group::Group;
+use crate::app::node::Node;
+use crate::app::state::{AnyState, Gauges, downcast};
+use crate::app::threads::{LOOKS, QUERIES_AT_ONCE};
+
+/// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
+const STREAMS_AT_ONCE: usize = 16;
+const FOR_STREAMS: Patience =
+    Patience { idle: Duration::from_secs(30), total: Some(Duration::from_secs(600)) };
+
+pub(super) struct DiskReader<A> {
+    pub(super) state: Arc<DiskState>,
+    queries: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    app: PhantomData<fn() -> A>,
+}
+
+impl<A> DiskReader<A> {
+    pub(super) fn new() -> Self {
+        let (queries, streams) = (Semaphore::new(QUERIES_AT_ONCE as usize), Semaphore::new(STREAMS_AT_ONCE));
+        Self {
+            state: Arc::new(DiskState::new()),
+            queries: queries.into(),
+            streams: streams.into(),
+            app: PhantomData,
+        }
+    }
+}
+
+fn unavailable(cause: StorageError) -> ReadError {
+    ReadError::Unavailable { reason: cause.to_string() }
+}
+
+#[async_trait]
+impl<A: DiskApp> AnyState<A> for DiskReader<A> {
+    fn gauges(&self) -> &Gauges {
+        &self.state.gauges
+    }
+
+    fn check(&self) -> Result<(), ReadError> {
+        self.state.loss().map_or(Ok(()), |cause| Err(unavailable(cause)))
+    }
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        let turn = self.queries.clone().acquire_owned().await;
+        let work = move || {
+            // The work holds the turn, because it goes on if the caller gives up.
+            let (_turn, opened) = (turn, self.state.current()?);
+            let answer = opened.database().typed::<A>().view().and_then(|view| A::query(&view, query));
+            answer.map_err(|error| self.state.read_failed(&opened, &error))
+        };
+        LOOKS.run(false, work).await.map_err(unavailable)
+    }
+}
+
+impl<A: DiskApp> Group<A> {
+    /// Streams what `write` writes from a view of this replica's state, as soon as that is as new as
+    /// `consistency` requires. `write` runs on a thread of its own, and blocks while the stream is not read. In
+    /// a route, give the stream to `axum::body::Body::from_stream`.
+    ///
+    /// The stream ends with an error if `write` fails, if it is not read for 30 seconds, and after ten minutes.
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read). Also if 16 streams of this group are open.
+    ///
+    /// # Cancellation
+    /// The future and the stream may be dropped at any time.
+    pub async fn stream(
+        &self,
+        consistency: Consistency,
+        write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
+        self.confirm(consistency).await?;
+        let reader: Arc<DiskReader<A>> = downcast(self.state().clone());
+        let busy =
+            |_| ReadError::Unavailable { reason: format!("{STREAMS_AT_ONCE} streams are open already") };
+        let place = reader.streams.clone().try_acquire_owned().map_err(busy)?;
+        let opening = outgoing::stream(&reader.state, FOR_STREAMS, move |opened, producer| {
+            let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
+            producer
+                .serve((), UNKNOWN_LENGTH, &mut |out| write.take().expect("no read goes back")(&view, out))
+        });
+        let ((), source) = opening.await.map_err(unavailable)?;
+        let next = async |(source, offset): (outgoing::Source, u64)| {
+            let chunk = source.read_at(offset, usize::MAX).await.map_err(unavailable)?;
+            let end = offset + chunk.len() as u64;
+            Ok((end > offset).then_some((chunk, (source, end))))
+        };
+        Ok(try_unfold((source, 0), next).boxed())
+    }
+}
+
+impl<A: DiskApp> Node<A> {
+    /// Streams a large answer from the state of the group 0; see [`Group::stream`].
+    ///
+    /// # Errors
+    /// Like [`Group::stream`].
+    pub async fn stream(
+        &self,
+        consistency: Consistency,
+        write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
+        self.own().stream(consistency, write).await
+    }
+}

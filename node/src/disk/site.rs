@@ -1,0 +1,168 @@
+//! `Site`: opens, creates and retires the databases of one replica. All calls block.
+
+use std::any::Any;
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use openraft_adapters::system::fs;
+use openraft_adapters::system::thread::in_background;
+use openraft_adapters::{EntryRange, Env, StorageError};
+use openraft_storage_sled::{StateOwner, StatePlace};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::app::DiskApp;
+use super::batch::Ledger;
+use super::database::{Database, StateOpener};
+use super::error::StateError;
+use super::records::{Meta, Stored};
+use crate::app::types::NodeTypes;
+use crate::observe::report::DiskCounters;
+
+/// Whoever uses files of the replica has a reference to this.
+pub(super) struct Site {
+    pub(super) place: StatePlace,
+    pub(super) owner: StateOwner,
+    pub(super) opener: StateOpener,
+    pub(super) env: Env,
+    pub(super) disk: DiskCounters,
+    /// The greatest number that a state has had.
+    pub(super) last_number: AtomicU64,
+    /// Keeps the node's directory locked.
+    pub(super) _store: Arc<dyn Any + Send + Sync>,
+    /// Its sender learns when all files are closed.
+    pub(super) _in_use: watch::Receiver<()>,
+}
+
+/// An open database. It is closed when this is dropped, on a thread that may block.
+pub(super) struct Opened {
+    database: Option<Box<dyn Database>>,
+    pub(super) number: u64,
+    pub(super) fate: Mutex<Fate>,
+    pub(super) site: Arc<Site>,
+}
+
+/// What becomes of the files of a state once it is closed.
+#[derive(Clone, Copy)]
+pub(super) enum Fate {
+    Stays,
+    IsRemoved,
+    IsSetAside,
+}
+
+/// A new state that is not in use yet. Its files are removed when this is dropped.
+pub(super) struct Part {
+    dir: Option<PathBuf>,
+    site: Arc<Site>,
+}
+
+impl Site {
+    /// An error of this replica's state, for an operator.
+    pub(super) fn failed(&self, action: &str, cause: impl ToString) -> StorageError {
+        StorageError::message(format!("{action} the state in {}", self.place.dir().display()), cause)
+    }
+
+    /// Opens a complete state, and reads its records.
+    pub(super) fn open(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
+        let database = self.opener.open(self.owner.group, &self.place.state(number))?;
+        // The library has stored records in every state before it gave it its number.
+        let stored = database
+            .view()?
+            .records()?
+            .ok_or_else(|| StateError::damaged("its database is empty or gone"))?;
+        Ok((
+            Opened { database: Some(database), number, fate: Mutex::new(Fate::Stays), site: self.clone() },
+            stored,
+        ))
+    }
+
+    /// Makes a new state beside the others, from a snapshot or else an empty one.
+    pub(super) fn make(
+        self: &Arc<Self>,
+        snapshot: Option<(&Meta, &mut dyn Read)>,
+    ) -> Result<Part, StateError> {
+        let dir = self.place.begin()?;
+        let part = Part { dir: Some(dir.clone()), site: self.clone() };
+        self.opener.fill(&dir, self.owner, snapshot).map(|()| part)
+    }
+
+    /// Moves all states aside but the one with this number. None of them may be open.
+    pub(super) fn set_others_aside(&self, number: u64) {
+        let others = self.place.numbers().unwrap_or_default().into_iter().filter(|other| *other != number);
+        others.for_each(|other| self.retire(other, Fate::IsSetAside));
+    }
+
+    /// A failure costs only room, and the next start tries again.
+    fn retire(&self, number: u64, fate: Fate) {
+        let retired = match fate {
+            Fate::Stays => Ok(()),
+            Fate::IsRemoved => fs::remove_dir_all(&self.place.state(number)),
+            Fate::IsSetAside => self.place.set_aside(number).map(|to| {
+                tracing::warn!(
+                    group = self.owner.group, to = %to.display(),
+                    "an old state was moved aside; keep it until the cluster serves all data without it"
+                );
+            }),
+        };
+        if let Err(error) = retired {
+            tracing::warn!(dir = %self.place.state(number).display(), %error, "an old state stays where it is");
+        }
+    }
+}
+
+impl Opened {
+    pub(super) fn database(&self) -> &(dyn Database + 'static) {
+        self.database.as_deref().expect("only the drop takes it")
+    }
+
+    /// The size of the state, in bytes.
+    pub(super) fn size(&self) -> Result<u64, StateError> {
+        let stated = self.database().view()?.size()?;
+        Ok(stated.map_or_else(|| self.site.place.bytes(self.number), Ok)?)
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        let (database, site, number, fate) =
+            (self.database.take(), self.site.clone(), self.number, *self.fate.lock());
+        in_background(move || {
+            drop(database);
+            site.retire(number, fate);
+        });
+    }
+}
+
+impl Part {
+    /// Applies entries that directly follow this state, syncs it, and returns its new description.
+    pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
+        let dir = self.dir.as_ref().expect("it is not complete");
+        let database = self.site.opener.open(self.site.owner.group, dir)?;
+        let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are gone"))?;
+        let mut ledger = Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
+        ledger.apply(database.typed(), entries)?;
+        database.sync().map(|()| ledger.position.meta())
+    }
+
+    /// Makes this the state that counts, also after a crash, and opens it.
+    pub(super) fn complete(mut self) -> Result<(Opened, Stored), StateError> {
+        let number = self.site.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        self.site.place.complete(self.dir.as_ref().expect("only this call takes it"), number)?;
+        self.dir = None;
+        self.site.open(number)
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        let Some(dir) = self.dir.take() else { return };
+        let site = self.site.clone();
+        in_background(move || {
+            // Otherwise the next start removes it.
+            let _ = fs::remove_dir_all(&dir);
+            drop(site);
+        });
+    }
+}

@@ -1,0 +1,174 @@
+//! `DiskState`: what the state machine of a [`DiskApp`](crate::DiskApp) shares with its readers, with the tasks
+//! that exchange snapshots, and with the core.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use openraft_adapters::{DurableState, StateFault, StorageError};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::error::StateError;
+use super::records::Meta;
+use super::site::{Fate, Opened, Part, Site};
+use crate::app::state::Gauges;
+
+/// Handles of the node keep this after its end. It has no file open then.
+pub(super) struct DiskState {
+    pub(super) gauges: Gauges,
+    inner: Mutex<Inner>,
+    /// The [`Site`] has its receiver.
+    in_use: watch::Sender<()>,
+    is_closing: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// `None` before the start and after the end.
+    site: Option<Arc<Site>>,
+    current: Option<Arc<Opened>>,
+    /// A snapshot that was received completely, and is not installed yet.
+    received: Option<(Meta, Part)>,
+    fault: Option<StateFault>,
+    tell: Option<Arc<dyn Fn() + Send + Sync>>,
+}
+
+/// A leader keeps entries for a transfer only while the disk has this many times the room that a snapshot needs.
+const ROOM_FACTOR: u64 = 4;
+
+fn closed() -> StorageError {
+    StorageError::message("using the state", "its replica does not run")
+}
+
+impl DiskState {
+    pub(super) fn new() -> Self {
+        Self {
+            gauges: Gauges::default(),
+            inner: Mutex::default(),
+            in_use: watch::Sender::new(()),
+            is_closing: watch::Sender::new(false),
+        }
+    }
+
+    /// Begins to use the files. `site` must keep the receiver that it gets.
+    pub(super) fn settle(&self, site: impl FnOnce(watch::Receiver<()>) -> Site) -> Arc<Site> {
+        self.inner.lock().site.insert(Arc::new(site(self.in_use.subscribe()))).clone()
+    }
+
+    pub(super) fn site(&self) -> Result<Arc<Site>, StorageError> {
+        self.inner.lock().site.clone().ok_or_else(closed)
+    }
+
+    /// The database, unless it has a fault.
+    pub(super) fn current(&self) -> Result<Arc<Opened>, StorageError> {
+        let inner = self.inner.lock();
+        match &inner.fault {
+            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
+            _ => inner.current.clone().ok_or_else(closed),
+        }
+    }
+
+    /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
+    /// was lost. Returns whether one was open.
+    pub(super) fn replace(&self, new: Opened) -> bool {
+        let mut inner = self.inner.lock();
+        let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
+        let old = inner.current.replace(Arc::new(new));
+        drop(inner);
+        old.map(|old| *old.fate.lock() = if was_lost { Fate::IsSetAside } else { Fate::IsRemoved }).is_some()
+    }
+
+    pub(super) fn keep_received(&self, meta: Meta, part: Part) -> Result<(), StorageError> {
+        let mut inner = self.inner.lock();
+        let before = inner.site.is_some().then(|| inner.received.replace((meta, part)));
+        drop(inner);
+        before.map(drop).ok_or_else(closed)
+    }
+
+    pub(super) fn take_received(&self, meta: &Meta) -> Result<Part, StorageError> {
+        let missing = || {
+            StorageError::message(
+                format!("using snapshot {:?}", meta.snapshot_id),
+                "it has not been received",
+            )
+        };
+        let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
+        received.map(|(_, part)| part).ok_or_else(missing)
+    }
+
+    /// Notes a fault, and tells the core. A failure replaces a loss, and nothing replaces a failure.
+    pub(super) fn report(&self, fault: StateFault) {
+        self.report_if(fault, |_| true);
+    }
+
+    fn report_if(&self, fault: StateFault, applies: impl FnOnce(&Inner) -> bool) {
+        let mut inner = self.inner.lock();
+        let is_worse =
+            matches!((&inner.fault, &fault), (None, _) | (Some(StateFault::Lost(_)), StateFault::Failed(_)));
+        if is_worse && applies(&inner) {
+            inner.fault = Some(fault);
+            let tell = inner.tell.clone();
+            drop(inner);
+            tell.inspect(|tell| tell());
+        }
+    }
+
+    /// A change of the database has failed, so it must not be used again.
+    pub(super) fn write_failed(&self, site: &Site, action: &str, error: &StateError) -> StorageError {
+        let cause = site.failed(action, error);
+        self.report(if error.is_damage() {
+            StateFault::Lost(cause.clone())
+        } else {
+            StateFault::Failed(cause.clone())
+        });
+        cause
+    }
+
+    /// A read of `opened` has failed. If it has met damage, the state is lost, unless it was replaced since.
+    pub(super) fn read_failed(&self, opened: &Arc<Opened>, error: &StateError) -> StorageError {
+        let cause = opened.site.failed("reading", error);
+        if error.is_damage() {
+            let is_current =
+                |inner: &Inner| inner.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, opened));
+            self.report_if(StateFault::Lost(cause.clone()), is_current);
+        }
+        cause
+    }
+
+    /// Completes when the replica ends.
+    pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_closing = self.is_closing.subscribe();
+        // An error means that this value was dropped.
+        async move { drop(is_closing.wait_for(|is_closing| *is_closing).await) }
+    }
+
+    /// Begins to close all files.
+    pub(super) fn shut(&self) {
+        self.is_closing.send_replace(true);
+        let mut inner = self.inner.lock();
+        let files = (inner.site.take(), inner.current.take(), inner.received.take(), inner.tell.take());
+        drop(inner);
+        drop(files);
+    }
+}
+
+#[async_trait]
+impl DurableState for DiskState {
+    fn fault(&self) -> Option<StateFault> {
+        self.inner.lock().fault.clone()
+    }
+
+    fn on_fault(&self, tell: Box<dyn Fn() + Send + Sync>) {
+        self.inner.lock().tell = Some(tell.into());
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        let disk = self.site().ok().and_then(|site| (site.disk)());
+        disk.is_some_and(|disk| disk.free_bytes.saturating_sub(bytes) / ROOM_FACTOR >= disk.needed_bytes)
+    }
+
+    async fn close(&self) {
+        self.shut();
+        self.in_use.closed().await;
+    }
+}

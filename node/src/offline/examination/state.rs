@@ -1,0 +1,104 @@
+//! Examines a state on disk, as far as that is possible with or without the application.
+
+use openraft_adapters::system::thread::spawn_blocking;
+use openraft_adapters::{GroupRecord, IdentityStore, LogState, StorageError};
+use openraft_engine::BasicNode;
+use openraft_storage_sled::{StateOwner, StatePlace};
+
+use super::group::{GroupExamination, StateExamination};
+use super::reading::members;
+use crate::disk::checkpoint;
+use crate::disk::database::StateOpener;
+use crate::disk::error::StateError;
+use crate::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
+use crate::disk::verdict::{Kind, Surroundings, Verdict};
+use crate::offline::any_types::{AnyTypes, Store};
+use crate::parts::GROUP;
+
+/// The state of `group` that counts, if there is one.
+pub(crate) fn stored_state(
+    store: &Store,
+    group: u64,
+    opener: &StateOpener,
+) -> Result<StoredState, StorageError> {
+    let place = StatePlace::new(store.dir(), group);
+    let number = newest(&place)?.ok_or_else(|| StorageError::message(reading(&place), "it is gone"))?;
+    Ok(StoredState { opener: opener.clone(), place, number })
+}
+
+fn newest(place: &StatePlace) -> Result<Option<u64>, StorageError> {
+    Ok(place.numbers().map_err(|error| StorageError::new(reading(place), &error))?.pop())
+}
+
+fn reading(place: &StatePlace) -> String {
+    format!("reading the state in {}", place.dir().display())
+}
+
+impl GroupExamination {
+    /// Adds the state on disk, if the group has or had one. A state that `opener` finds sound counts as the
+    /// snapshot from then on. To be called after the stored snapshot was read.
+    ///
+    /// # Errors
+    /// If the state cannot be read for another reason than damage.
+    pub(super) async fn take_state_on_disk(
+        &mut self,
+        store: &Store,
+        record: Option<&GroupRecord<BasicNode>>,
+        log: &LogState<AnyTypes>,
+        opener: Option<&StateOpener>,
+    ) -> Result<(), StorageError> {
+        let (group, place) = (self.group, StatePlace::new(store.dir(), self.group));
+        let stored = checkpoint::kind_of(store.snapshots(group).current().as_ref()).await;
+        let (number, kind) = (newest(&place)?, stored.map(|(_, kind)| kind));
+        if self.has_ended || (number.is_none() && kind != Some(Kind::Checkpoint)) {
+            return Ok(());
+        }
+        let store_id = if group == GROUP {
+            Some(store.identity().replica.store_id)
+        } else {
+            record.map(|it| it.store_id)
+        };
+        let mut state = StateExamination {
+            bytes: number.and_then(|number| place.bytes(number).ok()).unwrap_or(0),
+            examined: number.is_none() || opener.is_some(),
+            owner: store_id.map(|store_id| StateOwner { group, store_id }),
+            lacks_checkpoint: place.lacks_checkpoint(),
+            is_stored_whole: kind == Some(Kind::Whole),
+            ..StateExamination::default()
+        };
+        let (mut position, mut damage) = (None, None);
+        if let (Some(number), Some(opener)) = (number, opener) {
+            let (on_disk, owner) =
+                (StoredState { opener: opener.clone(), place: place.clone(), number }, state.owner);
+            let read = spawn_blocking(move || on_disk.examine(owner)).await;
+            match read.unwrap_or_else(|panic| Err(StateError::damaged(panic))) {
+                Ok(found) => position = Some(found),
+                Err(error) if error.is_damage() => damage = Some(error.to_string()),
+                Err(error) => return Err(StorageError::message(reading(&place), error)),
+            }
+        }
+        if state.examined {
+            let surroundings = Surroundings::new(log, stored);
+            let verdict = surroundings.judge(position.as_ref().map(|position| position.applied));
+            match (verdict, position) {
+                (Verdict::Import, _) => {}
+                (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some(position)) => {
+                    if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
+                        self.members = members(&position.membership.membership);
+                    }
+                    (self.snapshot, self.snapshot_is_damaged) = (position.applied, false);
+                    (state.applied, state.owner, state.is_used) =
+                        (position.applied, Some(position.owner), true);
+                }
+                (verdict, position) => {
+                    let foreign = (verdict == Verdict::Foreign).then(|| OF_ANOTHER_HISTORY.to_owned());
+                    let why = damage.take().or(foreign).unwrap_or_else(|| why_lost(position.is_some()));
+                    self.note_damaged_snapshot(format!("the state on disk cannot be used: {why}"));
+                }
+            }
+        }
+        self.damage.extend(damage);
+        self.state = Some(state);
+        Ok(())
+    }
+}

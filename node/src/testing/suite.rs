@@ -1,0 +1,370 @@
+//! `DiskSuite`: checks that an implementation of `DiskApp` keeps the promises of the trait.
+
+use std::fmt::Debug;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use openraft_adapters::{ClientSession, Entry, EntryPayload, EntryRange, SESSION_LIFETIME, panic_text};
+use openraft_engine::{BasicNode, ClusterVersion, LogId, LogIdOptionExt, Membership, StoreId};
+use openraft_storage_sled::StateOwner;
+use tempfile::TempDir;
+
+use super::mirror::{Files, pack, unpack};
+use crate::app::types::NodeTypes;
+use crate::disk::app::{DiskApp, Opening};
+use crate::disk::batch::Ledger;
+use crate::disk::database::{Database, Export, StateOpener};
+use crate::disk::error::StateError;
+use crate::disk::records::{Meta, Position, Stored};
+
+const OWNER: StateOwner = StateOwner { group: 7, store_id: StoreId(1) };
+const BATCHES: u64 = 12;
+/// Every batch with such a number is followed by a sync.
+const SYNC_EVERY: u64 = 4;
+/// Only an implementation that waits for itself takes so long.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The conformance suite for a [`DiskApp`]. Needs the feature `testing`.
+///
+/// It applies commands in batches and sessions, and opens views before, during and after each. It copies the
+/// directory in the middle of a batch, after a commit, after a sync and after a restore, as `kill -9` would leave it.
+/// Each copy must open with whole batches, with all that was synced, and must reach the same state when it goes on.
+/// It also lets batches, snapshots and restores fail halfway.
+///
+/// ```no_run
+/// # use openraft_node::{DiskApp, DiskSuite, Opening, StateError};
+/// # fn run<A: DiskApp<Command = (u64, u64), Query = u64, Answer = u64>>(open: fn(&Opening) -> Result<A, StateError>) {
+/// // A command adds to one of five counters, and a query asks for one.
+/// DiskSuite::new(open, |number| (number % 5, number), || (0..5).collect()).run().unwrap();
+/// # }
+/// ```
+///
+/// It cannot cut the power: if `sync` leaves data in the page cache of the system, it does not notice that. And the
+/// database must write no files between two calls, because these are copied.
+#[allow(clippy::type_complexity)]
+pub struct DiskSuite<A: DiskApp> {
+    opener: StateOpener,
+    command: Box<dyn Fn(u64) -> A::Command + Send + Sync>,
+    queries: Box<dyn Fn() -> Vec<A::Query> + Send + Sync>,
+}
+
+/// The promise that an implementation has broken.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct BrokenPromise(String);
+
+impl From<StateError> for BrokenPromise {
+    fn from(error: StateError) -> Self {
+        Self(format!("a call has failed: {error}"))
+    }
+}
+
+impl From<io::Error> for BrokenPromise {
+    fn from(error: io::Error) -> Self {
+        Self(format!("a directory cannot be copied: {error}"))
+    }
+}
+
+type Checked<T = ()> = Result<T, BrokenPromise>;
+
+fn ensure(holds: bool, otherwise: &str) -> Checked {
+    if holds { Ok(()) } else { Err(BrokenPromise(otherwise.to_owned())) }
+}
+
+/// What a view shows.
+#[derive(Clone, Debug, PartialEq)]
+struct Seen {
+    position: Position,
+    sessions: Vec<u8>,
+    answers: Vec<String>,
+}
+
+/// What a run without a crash has shown.
+#[derive(Default)]
+struct Reference {
+    /// Before the first batch, and after each.
+    states: Vec<Seen>,
+    /// Those of each batch.
+    replies: Vec<String>,
+    /// Copies of the directory, each with its moment and the number of batches that were synced then.
+    crashes: Vec<(&'static str, usize, Files)>,
+}
+
+/// An open database in a directory of its own.
+struct Trial<A: DiskApp> {
+    database: Arc<dyn Database>,
+    ledger: Ledger<A>,
+    dir: TempDir,
+}
+
+impl<A: DiskApp> Debug for DiskSuite<A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DiskSuite")
+    }
+}
+
+impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
+    /// `open` is what [`Node::builder_on_disk`](crate::Node::builder_on_disk) gets. `command` makes the command with
+    /// a number, the same one each time. The answers to `queries` stand for the state: together they should show all
+    /// that the commands change.
+    pub fn new(
+        open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static,
+        command: impl Fn(u64) -> A::Command + Send + Sync + 'static,
+        queries: impl Fn() -> Vec<A::Query> + Send + Sync + 'static,
+    ) -> Self {
+        Self { opener: StateOpener::new(open), command: Box::new(command), queries: Box::new(queries) }
+    }
+
+    /// Runs all checks, in temporary directories. This blocks.
+    ///
+    /// # Errors
+    /// The first promise that is broken.
+    #[allow(clippy::disallowed_methods)] // A database runs on real threads.
+    pub fn run(self) -> Result<(), BrokenPromise> {
+        let (tell, told) = mpsc::channel();
+        let checking = std::thread::spawn(move || drop(tell.send(self.check())));
+        match told.recv_timeout(PATIENCE) {
+            Ok(checked) => checked,
+            Err(RecvTimeoutError::Timeout) => {
+                ensure(false, "a call does not return: views and writes must not wait for each other")
+            }
+            Err(RecvTimeoutError::Disconnected) => {
+                let panic = checking.join().err().map(|panic| panic_text(&*panic)).unwrap_or_default();
+                ensure(false, &format!("a call has panicked: {panic}"))
+            }
+        }
+    }
+
+    fn check(&self) -> Checked {
+        let (trial, reference) = self.run_without_crash()?;
+        ensure(
+            reference.states[0].answers != self.see(&*trial.database)?.answers,
+            "the queries show nothing of the commands",
+        )?;
+        for (moment, synced, files) in &reference.crashes {
+            let checked = self.go_on(self.reopen(files)?, *synced, &reference);
+            checked.map_err(|broken| BrokenPromise(format!("after a crash {moment}: {broken}")))?;
+        }
+        self.check_failed_batch(&reference)?;
+        self.check_snapshots(&reference)
+    }
+
+    /// The entries of the batch with this number. Sessions are opened, repeat writes, and expire.
+    fn batch(&self, number: u64) -> EntryRange<NodeTypes<A>> {
+        const ENTRIES: u64 = 6;
+        let id = |at| LogId::new(1, 1, number * ENTRIES + at);
+        let write = |at, of| Entry::new(id(at), EntryPayload::Normal((self.command)(number * 3 + of)));
+        let session = |sequence| ClientSession { client_id: u128::from(number) + 1, sequence };
+        let first = if number.is_multiple_of(5) {
+            let member = (1, StoreId(1), BasicNode::new(format!("node:{number}")));
+            let membership = Membership::new_initial([member]).with_version(ClusterVersion::NEWEST);
+            Entry::new(id(0), EntryPayload::Membership(Box::new(membership)))
+        } else {
+            let passed = ClientSession {
+                client_id: ClientSession::TIME,
+                sequence: SESSION_LIFETIME.as_millis() as u64 / 2,
+            };
+            Entry::new(id(0), EntryPayload::Blank).in_session(passed)
+        };
+        EntryRange::from_entries(vec![
+            first,
+            Entry::new(id(1), EntryPayload::Blank).in_session(session(0)),
+            write(2, 0),
+            write(3, 1).in_session(session(1)),
+            write(4, 1).in_session(session(1)),
+            write(5, 2),
+        ])
+    }
+
+    fn create(&self, snapshot: Option<(&Meta, &mut dyn Read)>) -> Checked<Trial<A>> {
+        let dir = tempfile::tempdir()?;
+        self.opener.fill(dir.path(), OWNER, snapshot)?;
+        // The node moves a directory before it uses it.
+        self.reopen(&pack(dir.path())?)
+    }
+
+    fn reopen(&self, files: &Files) -> Checked<Trial<A>> {
+        let dir = tempfile::tempdir()?;
+        unpack(files, dir.path())?;
+        let database = self.opener.open(OWNER.group, dir.path())?;
+        let stored = database.view()?.records()?;
+        let stored = stored.ok_or(BrokenPromise(
+            "the records are gone in a copy of the directory, although they were synced".to_owned(),
+        ))?;
+        Ok(Trial {
+            ledger: Ledger { sessions: stored.sessions()?, position: stored.position },
+            database: database.into(),
+            dir,
+        })
+    }
+
+    fn see(&self, database: &(dyn Database + 'static)) -> Checked<Seen> {
+        self.see_in(&DiskApp::view(database.typed::<A>())?)
+    }
+
+    fn see_in(&self, view: &A::View) -> Checked<Seen> {
+        let stored =
+            Stored::decode(A::records(view)?)?.ok_or(BrokenPromise("a view has no records".to_owned()))?;
+        let answers = (self.queries)()
+            .into_iter()
+            .map(|query| A::query(view, query).map(|answer| format!("{answer:?}")));
+        let mut answers = answers.collect::<Result<Vec<_>, _>>()?;
+        answers.push(format!("hash {:?}", A::hash(view)?));
+        let sessions = stored.sessions::<NodeTypes<A>>()?.encode(ClusterVersion::NEWEST);
+        Ok(Seen { position: stored.position, sessions, answers })
+    }
+
+    fn run_without_crash(&self) -> Checked<(Trial<A>, Reference)> {
+        let (mut trial, mut reference) = (self.create(None)?, Reference::default());
+        reference.states.push(self.see(&*trial.database)?);
+        let mut synced = 0;
+        for number in 0..BATCHES {
+            self.apply_and_watch(&mut trial, number, synced, &mut reference)?;
+            reference.crashes.push(("after a commit", synced, pack(trial.dir.path())?));
+            if (number + 1).is_multiple_of(SYNC_EVERY) {
+                trial.database.sync()?;
+                synced = number as usize + 1;
+                reference.crashes.push(("after a sync", synced, pack(trial.dir.path())?));
+            }
+        }
+        Ok((trial, reference))
+    }
+
+    /// Applies a batch, while other threads open views.
+    fn apply_and_watch(
+        &self,
+        trial: &mut Trial<A>,
+        number: u64,
+        synced: usize,
+        reference: &mut Reference,
+    ) -> Checked {
+        let Trial { database, ledger, dir } = trial;
+        let (app, before) = (database.typed::<A>(), reference.states[number as usize].clone());
+        let (old_view, is_over) = (DiskApp::view(app)?, AtomicBool::new(false));
+        let (mut during, mut crash) = (Vec::new(), None);
+        let (results, beside) = std::thread::scope(|scope| {
+            let beside = scope.spawn(|| {
+                let mut seen = Vec::new();
+                while !is_over.load(Ordering::Relaxed) {
+                    seen.push(self.see(&**database)?);
+                    seen.dedup();
+                }
+                Checked::Ok(seen)
+            });
+            let applying = std::panic::AssertUnwindSafe(|| {
+                ledger.apply_with(app, &self.batch(number), &mut || {
+                    during.push(scope.spawn(|| self.see(&**database)).join());
+                    crash = Some(pack(dir.path()));
+                    Ok(())
+                })
+            });
+            let results = std::panic::catch_unwind(applying);
+            is_over.store(true, Ordering::Relaxed);
+            (results, beside.join())
+        });
+        reference.replies.push(format!("{:?}", or_panic(results)?));
+        let after = self.see(&**database)?;
+        let has_all = after.position == ledger.position
+            && after.sessions == ledger.sessions.encode(ClusterVersion::NEWEST);
+        ensure(has_all, "a view does not show the records of a batch whose apply has returned")?;
+        ensure(self.see_in(&old_view)? == before, "a view has changed")?;
+        for seen in during {
+            ensure(or_panic(seen)? == before, "a view shows a part of a batch that is not committed")?;
+        }
+        let is_whole = |seen: &Seen| *seen == before || *seen == after;
+        ensure(
+            or_panic(beside)?.iter().all(is_whole),
+            "a view shows commands and records of different batches",
+        )?;
+        reference.crashes.extend(crash.transpose()?.map(|files| ("in a batch", synced, files)));
+        reference.states.push(after);
+        Ok(())
+    }
+
+    /// Checks a database that has at least `synced` batches, and applies the others.
+    fn go_on(&self, mut trial: Trial<A>, synced: usize, reference: &Reference) -> Checked {
+        let seen = self.see(&*trial.database)?;
+        let batches = reference.states.iter().position(|state| state.position == seen.position);
+        ensure(batches.is_some_and(|batches| batches >= synced), "batches are lost that were synced")?;
+        let batches = batches.expect("just checked");
+        ensure(seen == reference.states[batches], "the state is not the one that its records describe")?;
+        for number in batches..reference.replies.len() {
+            let replies = trial.ledger.apply(trial.database.typed(), &self.batch(number as u64))?;
+            ensure(
+                format!("{replies:?}") == reference.replies[number],
+                "the same commands get other replies",
+            )?;
+        }
+        ensure(
+            Some(&self.see(&*trial.database)?) == reference.states.last(),
+            "the same commands lead to another state",
+        )
+    }
+
+    fn check_failed_batch(&self, reference: &Reference) -> Checked {
+        let Trial { database, mut ledger, dir } = self.create(None)?;
+        let mut entries = 0;
+        let failed = ledger.apply_with(database.typed(), &self.batch(0), &mut || {
+            entries += 1;
+            if entries < 4 { Ok(()) } else { Err(StateError::damaged("planted by the suite")) }
+        });
+        ensure(
+            failed.is_err_and(|error| error.is_damage()),
+            "apply does not return the error of Batch::run",
+        )?;
+        drop(database);
+        let seen = self.see(&*self.reopen(&pack(dir.path())?)?.database)?;
+        ensure(seen == reference.states[0], "a batch that has failed leaves a part of itself")
+    }
+
+    fn check_snapshots(&self, reference: &Reference) -> Checked {
+        let mut trial = self.create(None)?;
+        for number in 0..BATCHES {
+            trial.ledger.apply(trial.database.typed(), &self.batch(number))?;
+            if !number.is_multiple_of(SYNC_EVERY) {
+                continue;
+            }
+            let (meta, content) = self.snapshot_beside_a_write(&trial, number + 1)?;
+            let restored = self.create(Some((&meta, &mut Trickle(&content, true))))?;
+            let checked = self.go_on(restored, number as usize + 1, reference);
+            checked.map_err(|broken| BrokenPromise(format!("after a restore: {broken}")))?;
+            let cut = self.create(Some((&meta, &mut Trickle(&content[..content.len() - 1], false))));
+            ensure(cut.is_err(), "restore does not return the error of its input")?;
+        }
+        Ok(())
+    }
+
+    /// Writes a snapshot twice from one view of a copy of `trial`, before and after the batch `next`.
+    fn snapshot_beside_a_write(&self, trial: &Trial<A>, next: u64) -> Checked<(Meta, Vec<u8>)> {
+        trial.database.sync()?;
+        let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack(trial.dir.path())?)?;
+        let (export, mut first, mut second) = (Export::of(&*database)?, Vec::new(), Vec::new());
+        ensure(export.position.applied.next_index() > 0, "batches are lost that were synced")?;
+        export.write(&mut first)?;
+        ledger.apply(database.typed(), &self.batch(next))?;
+        export.write(&mut second)?;
+        ensure(first == second, "two snapshots of one view differ")?;
+        let full: &mut dyn Write = &mut &mut second[..first.len() - 1];
+        ensure(export.write(full).is_err(), "snapshot does not return the error of its output")?;
+        Ok((export.position.meta(), first))
+    }
+}
+
+fn or_panic<T>(joined: std::thread::Result<T>) -> T {
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Gives a few bytes at a time. Then it ends if the flag is set, and otherwise fails.
+struct Trickle<'a>(&'a [u8], bool);
+
+impl Read for Trickle<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.0.is_empty() && !self.1 {
+            return Err(io::Error::other("planted by the suite"));
+        }
+        Read::take(&mut self.0, 3).read(out)
+    }
+}

@@ -1,0 +1,125 @@
+//! What the core does for a state on disk: it replaces one that is lost, and watches the room on its disk.
+//!
+//! A node whose state is lost hands over its leadership, and then asks the other members in turn for a
+//! snapshot. [`repair`](super::repair) paces the attempts, and orders the entries after the snapshot again.
+
+use std::sync::Arc;
+
+use openraft_adapters::{
+    EntryRange, LogIdOf, RaftLogReader, RaftTypeConfig, SnapshotAccess, SnapshotMetaOf, StateFault,
+    StorageError,
+};
+use openraft_engine::{LogIdOptionExt, Timestamp};
+
+use super::RaftCore;
+use super::pending_calls::NOBODY;
+use crate::Fatal;
+use crate::log::fetch::NoSnapshot;
+use crate::log::reader::LogReader;
+
+/// How many bytes of entries are applied to a received snapshot at once.
+const REPLAY_BYTES: u64 = 8 << 20;
+
+impl<C: RaftTypeConfig> RaftCore<C> {
+    /// Tells the engine whether the disk has room for the entries behind a snapshot that is being sent.
+    pub(super) fn check_room(&mut self) {
+        if let Some(state) = self.state_machine.durable() {
+            // The next look is at the next checkpoint, and the state grows with the log.
+            let growth = self.config.snapshot_every_bytes.unwrap_or(0).saturating_mul(2);
+            self.engine.keep_for_transfers(state.has_room(growth));
+        }
+    }
+
+    /// The state has reported a fault. If `stopped_at` is set, the state machine waits before this entry.
+    pub(super) fn note_state_fault(&mut self, stopped_at: Option<u64>) -> Result<(), Fatal> {
+        if let Some(next) = stopped_at {
+            self.note_stopped(next);
+            // A snapshot may have replaced the state by now. Only a repair orders the entries again.
+            let cause = || StorageError::message(format!("applying entry {next}"), "the state is lost");
+            self.check_state()?;
+            self.awake.repair.cause.get_or_insert_with(cause);
+            return Ok(());
+        }
+        self.check_state()
+    }
+
+    /// Tells the engine whether the state is lost.
+    pub(super) fn check_state(&mut self) -> Result<(), Fatal> {
+        let Some(state) = self.state_machine.durable() else { return Ok(()) };
+        let (id, was_lost) = (self.me.node_id, self.engine.has_lost_state());
+        match state.fault() {
+            Some(StateFault::Lost(cause)) if !was_lost => {
+                tracing::error!(%id, error = %cause, "the state is lost: other members are asked for theirs");
+                self.engine.handle_state_lost(true);
+                self.awake.repair.cause = Some(cause);
+            }
+            Some(StateFault::Failed(cause)) => return Err(Fatal::Storage(cause)),
+            // The engine must learn of the snapshot first.
+            None if was_lost && !self.awake.repair.is_installing() => {
+                tracing::warn!(%id, "took over the state of another node: check this node's disk");
+                self.engine.handle_state_lost(false);
+                self.awake.repair.stop_fetching();
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt to get a state.
+    pub(super) fn replace_state(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
+        let members = self.engine.membership().membership.nodes().keys();
+        let others: Vec<_> = members.filter(|id| **id != self.me.node_id).copied().collect();
+        if others.is_empty() {
+            return Err(Fatal::Storage(cause));
+        }
+        if self.engine.is_leader() && !self.engine.holds_proposals() {
+            if self.awake.repair.tries_to_hand_over() {
+                self.transfer_leader(now, NOBODY, None);
+            } else {
+                self.engine.resign_without_state(now);
+            }
+        }
+        let is_free = !self.engine.is_leader() && !self.awake.repair.is_installing();
+        if is_free && self.engine.misfit().is_none() {
+            let (purged, end) = (self.engine.purged(), self.engine.applied().next_index());
+            // The log leads from any snapshot that reaches it to what was applied, unless it has damage there.
+            let is_damaged = self.engine.damaged().is_some_and(|first| first < end);
+            let covers = if is_damaged { end } else { purged.next_index() };
+            let access = self.state_machine.access().cloned();
+            let replay = access.map(|access| Replay { access, log: self.reader.clone(), purged, end });
+            self.fetch_from(&others, covers, replay);
+        }
+        self.execute(None)
+    }
+}
+
+/// Brings the snapshot of a member that is behind up to what this node had applied, before it is installed. So the
+/// state never goes back, and a majority that has all data needs no leader for this.
+pub(super) struct Replay<C: RaftTypeConfig> {
+    access: Arc<dyn SnapshotAccess<C>>,
+    log: Arc<LogReader<C>>,
+    purged: Option<LogIdOf<C>>,
+    /// The index after the last entry that was applied.
+    end: u64,
+}
+
+impl<C: RaftTypeConfig> Replay<C> {
+    pub(super) async fn onto(self, mut meta: SnapshotMetaOf<C>) -> Result<SnapshotMetaOf<C>, NoSnapshot> {
+        while let Some(last) = meta.last_log_id.filter(|last| last.index + 1 < self.end) {
+            if Some(last) != self.purged
+                && self.read(last.index, 0).await?.iter().all(|own| own.log_id != last)
+            {
+                return Err(NoSnapshot::NotYet);
+            }
+            meta =
+                self.access.apply_to_received(&meta, self.read(last.index + 1, REPLAY_BYTES).await?).await?;
+        }
+        Ok(meta)
+    }
+
+    /// Fails if the log was purged meanwhile.
+    async fn read(&self, first: u64, max_bytes: u64) -> Result<EntryRange<C>, StorageError> {
+        let read = self.log.read(first..self.end, max_bytes).await;
+        read.map_err(|error| StorageError::new(format!("reading entry {first} to apply it again"), &error))
+    }
+}

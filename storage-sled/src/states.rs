@@ -1,0 +1,249 @@
+//! The directory `app-states/` of a store: the files of applications that keep their state on disk.
+//!
+//! `GROUP/NUMBER/` is a complete state, and the one with the greatest number counts. A new one is made in
+//! `GROUP/ID.part/`, and is renamed when it is durable. All calls block.
+#![allow(clippy::missing_errors_doc)] // Each returns the errors of the file system.
+
+use std::fmt;
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use openraft_adapters::engine::StoreId;
+use openraft_adapters::system::fs::{self, Entry, File, Open, sync_dir};
+use openraft_adapters::system::random;
+use openraft_log_store::system::forget_cached;
+use serde::{Deserialize, Serialize};
+
+use crate::directory::files::{Temporary, files_len, temporary};
+use crate::directory::names::{APP_STATES, SET_ASIDE, UNFINISHED};
+
+/// Names the replicas that this one was before a recovery, one in each line.
+const FORMER_OWNERS: &str = "recovered-from";
+/// A line of that file, in the copy of a replica that was discarded.
+const ANY_OWNER: &str = "any";
+/// An empty file that exists from before a state is completed until it has its checkpoint.
+const UNDESCRIBED: &str = "without-checkpoint";
+
+/// The replica to which a state belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateOwner {
+    /// Its group.
+    pub group: u64,
+    /// Its store.
+    pub store_id: StoreId,
+}
+
+impl fmt::Display for StateOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} of store {}", self.group, self.store_id)
+    }
+}
+
+/// Where one group of a node has its state.
+#[derive(Clone, Debug)]
+pub struct StatePlace {
+    store: PathBuf,
+    group: u64,
+}
+
+impl StatePlace {
+    /// The place of `group` in the node's directory `store`. It need not exist.
+    pub fn new(store: &Path, group: u64) -> Self {
+        Self { store: store.to_owned(), group }
+    }
+
+    /// The group.
+    pub fn group(&self) -> u64 {
+        self.group
+    }
+
+    /// The directory of the group.
+    pub fn dir(&self) -> PathBuf {
+        self.store.join(APP_STATES).join(self.group.to_string())
+    }
+
+    /// The directory of the state with this number.
+    pub fn state(&self, number: u64) -> PathBuf {
+        self.dir().join(number.to_string())
+    }
+
+    /// The numbers of the complete states, in ascending order.
+    pub fn numbers(&self) -> io::Result<Vec<u64>> {
+        let number = |path: PathBuf| path.file_name()?.to_str()?.parse().ok();
+        let mut numbers: Vec<u64> = self.list()?.into_iter().filter_map(number).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    fn list(&self) -> io::Result<Vec<PathBuf>> {
+        match fs::list(&self.dir()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+
+    /// The lengths of the files of a state.
+    pub fn bytes(&self, number: u64) -> io::Result<u64> {
+        files_len(&self.state(number))
+    }
+
+    /// Makes the next reads of a state ask the device. After a failed sync, the page cache may have what the
+    /// device has not.
+    pub fn forget_cached(&self, number: u64) -> io::Result<()> {
+        // An earlier process may have been killed after it had renamed the state, and before it synced that.
+        sync_dir(&self.dir())?;
+        visit(&self.state(number), &mut |path| forget_cached(&File::open(path)?, path))
+    }
+
+    /// Creates an empty directory for a new state.
+    pub fn begin(&self) -> io::Result<PathBuf> {
+        let part = self.dir().join(format!("{:016x}{UNFINISHED}", u64::from_le_bytes(random()?)));
+        self.create()?;
+        fs::create_dir(&part, 0o700).map(|()| part)
+    }
+
+    /// Creates the directory of the group, durably.
+    pub fn create(&self) -> io::Result<()> {
+        fs::create_dir_all(&self.dir(), 0o700)?;
+        sync_dir(&self.store.join(APP_STATES))?;
+        sync_dir(&self.store)
+    }
+
+    /// Makes everything in `part` durable, and then makes it the state with this number.
+    pub fn complete(&self, part: &Path, number: u64) -> io::Result<()> {
+        visit(part, &mut |path| File::open(path)?.sync_all())?;
+        File::private(&self.dir().join(UNDESCRIBED), Open::Any)?.sync_all()?;
+        sync_dir(&self.dir())?;
+        fs::rename(part, &self.state(number))?;
+        sync_dir(&self.dir())
+    }
+
+    /// Whether the newest state may have entries of which neither the log nor a checkpoint knows.
+    pub fn lacks_checkpoint(&self) -> bool {
+        fs::exists(&self.dir().join(UNDESCRIBED))
+    }
+
+    /// The newest state has its checkpoint, or needs none.
+    pub fn note_checkpoint(&self) -> io::Result<()> {
+        self.remove_file(UNDESCRIBED)
+    }
+
+    /// A copy of a state in the system's temporary directory, and the number of blocks that could not be read.
+    /// A database may write when it is opened.
+    pub fn temporary_copy(&self, number: u64) -> io::Result<(StateCopy, u64)> {
+        let copy = StateCopy(temporary(&self.store, self.bytes(number)?).map_err(io::Error::other)?);
+        copy_dir(&self.state(number), copy.path()).map(|unreadable| (copy, unreadable))
+    }
+
+    /// Copies all states, durably, to a place that has none. Its replica adopts them. Returns the number of blocks
+    /// that could not be read.
+    pub fn copy_to(&self, to: &Self) -> io::Result<u64> {
+        to.create()?;
+        let unreadable = copy_dir(&self.dir(), &to.dir())?;
+        visit(&to.dir(), &mut |path| File::open(path)?.sync_all())?;
+        to.add_line(ANY_OWNER).map(|()| unreadable)
+    }
+
+    /// Removes the states that a crash has left unfinished.
+    pub fn remove_unfinished(&self) -> io::Result<()> {
+        let unfinished = self.list()?.into_iter().filter(|path| path.to_string_lossy().ends_with(UNFINISHED));
+        unfinished.into_iter().try_for_each(|path| fs::remove_dir_all(&path))
+    }
+
+    /// Moves a state into a subdirectory of the node's, and returns that.
+    pub fn set_aside(&self, number: u64) -> io::Result<PathBuf> {
+        let name = |count| self.store.join(format!("{SET_ASIDE}state-{}-{count}", self.group));
+        let aside = (1..=u64::MAX).map(name).find(|place| !fs::exists(place));
+        let aside = aside.expect("no directory has so many entries");
+        fs::rename(&self.state(number), &aside)?;
+        sync_dir(&self.store)?;
+        sync_dir(&self.dir()).map(|()| aside)
+    }
+
+    /// Removes all states of the group, durably.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        fs::remove_dir_all(&self.dir())?;
+        sync_dir(&self.store.join(APP_STATES))
+    }
+
+    /// Whether a recovery has said that the state of `owner` belongs to this replica now.
+    pub fn was_owned_by(&self, owner: StateOwner) -> io::Result<bool> {
+        Ok(self.former_owners()?.lines().any(|line| line == ANY_OWNER || line == owner.to_string()))
+    }
+
+    fn former_owners(&self) -> io::Result<String> {
+        match fs::read(&self.dir().join(FORMER_OWNERS)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+            read => Ok(String::from_utf8_lossy(&read?).into_owned()),
+        }
+    }
+
+    /// Notes that the replica `owner` is about to get another store id. Does nothing if there is no state.
+    pub fn add_former_owner(&self, owner: StateOwner) -> io::Result<()> {
+        if !fs::exists(&self.dir()) || self.was_owned_by(owner)? {
+            return Ok(());
+        }
+        self.add_line(&owner.to_string())
+    }
+
+    fn add_line(&self, owner: &str) -> io::Result<()> {
+        let path = self.dir().join(FORMER_OWNERS);
+        let (new, text) = (path.with_extension("new"), format!("{}{owner}\n", self.former_owners()?));
+        let mut file = File::private(&new, Open::Emptied)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, &path)?;
+        sync_dir(&self.dir())
+    }
+
+    /// Call this when it is durable that the state names its present owner.
+    pub fn forget_former_owners(&self) -> io::Result<()> {
+        self.remove_file(FORMER_OWNERS)
+    }
+
+    fn remove_file(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(&self.dir().join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+/// A directory that is removed when this is dropped.
+pub struct StateCopy(Temporary);
+
+impl StateCopy {
+    /// Where it is.
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+/// Copies what is in `from` into the directory `to`. Blocks that cannot be read become zeros, and are counted.
+fn copy_dir(from: &Path, to: &Path) -> io::Result<u64> {
+    let mut unreadable = 0;
+    for path in fs::list(from)? {
+        let copy = to.join(path.file_name().unwrap_or_default());
+        unreadable += match fs::entry(&path)? {
+            Entry::Dir => fs::create_dir(&copy, 0o700).and_then(|()| copy_dir(&path, &copy))?,
+            Entry::File(_) => {
+                let (input, mut output) = (File::open(&path)?, File::private(&copy, Open::New)?);
+                fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?
+            }
+            Entry::Other => 0,
+        };
+    }
+    Ok(unreadable)
+}
+
+/// Calls `each` for all files below `dir`, and syncs all directories.
+fn visit(dir: &Path, each: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+    for path in fs::list(dir)? {
+        match fs::entry(&path)? {
+            Entry::Dir => visit(&path, each)?,
+            Entry::File(_) => each(&path)?,
+            Entry::Other => {}
+        }
+    }
+    sync_dir(dir)
+}

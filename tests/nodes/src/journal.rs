@@ -1,0 +1,202 @@
+//! The [`Ledger`] as a state on disk. Its database is a journal on the simulated disk, which loses what was not synced.
+//!
+//! The journal has a frame for each transaction. An opening takes the frames before the first one that is not whole.
+//! So most damage only makes the state older, and the library must notice that.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::sync::{Arc, Weak};
+
+use openraft_adapters::codec::{decode_value, encode_value};
+use openraft_adapters::system::fs::{File, Open};
+use openraft_node::{App, Batch, DiskApp, LogId, Opening, StateError, StateOpener};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::ledger::{Ledger, Write, own_program};
+use crate::scene::directory;
+
+/// Its length, and a checksum that continues that of the frame before it.
+const HEAD_BYTES: usize = 8;
+
+#[derive(Serialize, Deserialize)]
+enum Frame {
+    Batch { writes: Vec<(LogId<u64>, Write)>, records: Vec<(Vec<u8>, Option<Vec<u8>>)> },
+    Restored(Ledger),
+}
+
+/// What a view shows.
+#[derive(Clone, Default)]
+pub struct Content {
+    ledger: Ledger,
+    records: BTreeMap<Vec<u8>, Vec<u8>>,
+    end: End,
+}
+
+/// The last frame.
+#[derive(Clone, Copy, Default)]
+struct End {
+    begin: u64,
+    offset: u64,
+    checksum: u32,
+    checksum_before: u32,
+}
+
+pub(crate) struct Journal {
+    file: File,
+    content: Mutex<Arc<Content>>,
+}
+
+type Journals = BTreeMap<u64, Weak<Journal>>;
+
+/// For each program that keeps its states on disk, the journal that each group has opened last.
+static OPEN: Mutex<BTreeMap<usize, Journals>> = Mutex::new(BTreeMap::new());
+
+/// Notes where the caller's program keeps its states.
+pub(crate) fn note_start(is_on_disk: bool) {
+    match is_on_disk {
+        true => OPEN.lock().insert(own_program(), Journals::new()),
+        false => OPEN.lock().remove(&own_program()),
+    };
+}
+
+/// `None` if the caller's program keeps its states in memory. Otherwise calls `look`, if `group` has a state.
+pub(crate) fn peek<T>(group: u64, look: impl FnOnce(&Ledger) -> T) -> Option<Option<T>> {
+    let journal = OPEN.lock().get(&own_program())?.get(&group).and_then(Weak::upgrade);
+    Some(journal.map(|journal| look(&journal.content.lock().ledger)))
+}
+
+pub(crate) fn opener() -> StateOpener {
+    StateOpener::new(open)
+}
+
+/// Opens the journal of a replica, for `Node::builder_on_disk`.
+///
+/// # Errors
+/// If the simulated disk fails.
+pub fn open(opening: &Opening) -> Result<Ledger, StateError> {
+    let mut file = File::private(&opening.directory.join("journal"), Open::Any)?;
+    let (mut bytes, mut content) = (Vec::new(), Content::default());
+    file.read_to_end(&mut bytes).map_err(StateError::damaged)?;
+    while let Some((frame, end)) = next_frame(&bytes[content.end.offset as usize..], content.end) {
+        match decode_value(frame).map_err(StateError::damaged)? {
+            Frame::Restored(ledger) => content.ledger = ledger,
+            Frame::Batch { writes, records } => {
+                for (log_id, write) in &writes {
+                    content.ledger.execute(*log_id, write);
+                }
+                content.store(&records);
+            }
+        }
+        content.end = end;
+    }
+    let journal = Arc::new(Journal { file, content: Mutex::new(Arc::new(content)) });
+    // Not a new one that is still being made, and not a tool's copy.
+    if opening.directory.starts_with(directory()) && opening.directory.extension().is_none() {
+        OPEN.lock().entry(own_program()).or_default().insert(opening.group, Arc::downgrade(&journal));
+    }
+    Ok(Ledger::in_journal(journal))
+}
+
+/// The frame at the beginning of `bytes`, if it is whole and follows `before`.
+fn next_frame(bytes: &[u8], before: End) -> Option<(&[u8], End)> {
+    let ([length @ .., a, b, c, d], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
+    let frame = rest.get(..u32::from_le_bytes(*length) as usize).filter(|frame| !frame.is_empty())?;
+    Some((frame, before.after(frame))).filter(|(_, end)| end.checksum == u32::from_le_bytes([*a, *b, *c, *d]))
+}
+
+impl End {
+    fn after(self, frame: &[u8]) -> Self {
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.checksum);
+        hasher.update(frame);
+        let offset = self.offset + (HEAD_BYTES + frame.len()) as u64;
+        Self { begin: self.offset, offset, checksum: hasher.finalize(), checksum_before: self.checksum }
+    }
+}
+
+impl Content {
+    fn store(&mut self, records: &[(Vec<u8>, Option<Vec<u8>>)]) {
+        for (key, value) in records {
+            match value {
+                Some(value) => self.records.insert(key.clone(), value.clone()),
+                None => self.records.remove(key),
+            };
+        }
+    }
+}
+
+impl Journal {
+    /// Reads the last frame back, so that a running node meets damage too.
+    fn checked(&self) -> Result<Arc<Content>, StateError> {
+        let content = self.content.lock().clone();
+        let End { begin, offset, checksum_before, .. } = content.end;
+        let mut bytes = vec![0; (offset - begin) as usize];
+        self.file.read_at(&mut bytes, begin).map_err(StateError::damaged)?;
+        match bytes.is_empty()
+            || next_frame(&bytes, End { checksum: checksum_before, ..End::default() }).is_some()
+        {
+            true => Ok(content),
+            false => Err(StateError::damaged("the last frame does not match its checksum")),
+        }
+    }
+
+    /// Appends `frame`, and shows `content` from then on.
+    fn commit(&self, frame: &Frame, mut content: Content) -> io::Result<()> {
+        let frame = encode_value(frame);
+        content.end = content.end.after(&frame);
+        let head = [(frame.len() as u32).to_le_bytes(), content.end.checksum.to_le_bytes()].concat();
+        self.file.write_at(&[head, frame].concat(), content.end.begin)?;
+        *self.content.lock() = Arc::new(content);
+        Ok(())
+    }
+}
+
+impl DiskApp for Ledger {
+    type View = Arc<Content>;
+
+    const USES_SIMULATED_FILES: bool = true;
+
+    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
+        let (mut content, mut writes) = (Content::clone(&*self.journal().checked()?), Vec::new());
+        let records = batch.run(|log_id, write| {
+            writes.push((log_id, write.clone()));
+            Ok(App::apply(&mut content.ledger, log_id, write))
+        })?;
+        content.store(&records);
+        Ok(self.journal().commit(&Frame::Batch { writes, records }, content)?)
+    }
+
+    fn sync(&self) -> Result<(), StateError> {
+        Ok(self.journal().file.sync_data()?)
+    }
+
+    fn view(&self) -> Result<Arc<Content>, StateError> {
+        self.journal().checked()
+    }
+
+    fn records(view: &Arc<Content>) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+        Ok(view.records.clone().into_iter().collect())
+    }
+
+    fn query(view: &Arc<Content>, key: u8) -> Result<Option<u64>, StateError> {
+        Ok(App::query(&view.ledger, key))
+    }
+
+    fn snapshot(view: &Arc<Content>, out: &mut dyn io::Write) -> Result<(), StateError> {
+        Ok(App::snapshot(&view.ledger, out)?)
+    }
+
+    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
+        let ledger = <Self as App>::restore(input)?;
+        let content = Content { ledger: ledger.clone(), ..Content::default() };
+        Ok(self.journal().commit(&Frame::Restored(ledger), content)?)
+    }
+
+    fn size(view: &Arc<Content>) -> Result<Option<u64>, StateError> {
+        Ok(Some(view.ledger.size()))
+    }
+
+    fn hash(view: &Arc<Content>) -> Result<Option<u64>, StateError> {
+        Ok(Some(view.ledger.position.chain))
+    }
+}
