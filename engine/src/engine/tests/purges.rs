@@ -216,7 +216,7 @@ fn entries_behind_a_transfer_go_when_the_disk_has_no_room() {
     node.engine.keep_for_transfers(false);
     propose(&mut node, 1);
     snapshot(&mut node);
-    assert_eq!(purged(&node), Some(23));
+    assert_eq!(purged(&node), Some(22), "only the newest entry stays: it is within the usual limit");
 }
 
 #[test]
