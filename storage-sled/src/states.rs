@@ -204,7 +204,7 @@ impl StatePlace {
     fn remove_file(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(&self.dir().join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
+            removed => removed.and_then(|()| sync_dir(&self.dir())),
         }
     }
 }

@@ -417,3 +417,13 @@ async fn a_stream_shows_one_view_and_ends_if_it_is_not_read() {
     cluster.restart(1).await.unwrap();
     assert_eq!(key_on(&cluster, 1, 99).await, Ok(Some(99)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_power_failure_does_not_bring_back_the_mark_that_a_state_has_no_checkpoint() {
+    for seed in 0..8 {
+        let cluster = Cluster::start_on_disk(1, seed, open_journal, |_, builder| builder).await;
+        cluster.crash(1);
+        let left = files(&cluster, 1, "app-states/0");
+        assert!(left.iter().all(|(path, _)| path.ends_with("journal")) && !left.is_empty(), "{left:?}");
+    }
+}
