@@ -64,7 +64,7 @@ impl SnapshotSink for Sink {
         // The log and the other states need the reserve.
         if let Some(disk) = (self.disk)().filter(|disk| disk.free_bytes < disk.needed_bytes) {
             let reason =
-                format!("the disk has only {} bytes free, and needs room for two states", disk.free_bytes);
+                format!("the disk has {} MiB left, and needs room for two states", disk.free_bytes >> 20);
             return Err(StorageError::message("receiving a snapshot", reason));
         }
         self.offset += chunk.len() as u64;
