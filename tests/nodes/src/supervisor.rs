@@ -20,6 +20,8 @@ const DAMAGE: &[&str] = &[
     "set back",
     "holds no store",
     "being replaced",
+    // The older copy of a state may be from before the node left its group and joined again.
+    "belongs to another replica",
 ];
 
 #[derive(Default)]
