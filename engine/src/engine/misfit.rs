@@ -45,7 +45,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn misfit(&self) -> Option<Misfit> {
         match self.state.set_back {
             true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
-            false => self.timing.other_store.then_some(Misfit::OtherStore),
+            // A leader gets no message that would take this back. One that has misled it came from a twin.
+            false => (self.timing.other_store && !self.is_leader()).then_some(Misfit::OtherStore),
         }
     }
 

@@ -167,3 +167,14 @@ fn a_node_on_a_store_that_the_leader_does_not_know_reports_it_until_a_leader_add
         assert_eq!(node.engine.misfit(), None);
     }
 }
+
+#[test]
+fn the_leader_of_a_twin_does_not_make_a_leader_report_another_store() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
+    node.lead(&[2]);
+    let (from, vote) = (super::bench::replica(2), super::bench::title(12));
+    let heartbeat = HeartbeatRequest { from, to: StoreId(99), vote, ..HeartbeatRequest::default() };
+    let token = node.token();
+    node.engine.handle_heartbeat(node.now, token, heartbeat);
+    assert_eq!((node.engine.role(), node.engine.misfit()), (ServerState::Leader, None));
+}
