@@ -122,7 +122,10 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
         }
         Fault::FullDisk => {
             tell(format!("the disk of node {id} is full for {long:?}"));
-            scene.lasts(During::FullDisk, long);
+            // Another disk may be full for longer.
+            let left =
+                scene.book().lasting.get(&During::FullDisk).map(|until| until.saturating_sub(scene.now()));
+            scene.lasts(During::FullDisk, long.max(left.unwrap_or_default()));
             machine.disk().set_full(true);
             sleep(long).await;
             return machine.disk().set_full(false);
