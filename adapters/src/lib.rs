@@ -20,6 +20,7 @@
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
+//!   `plan`: [`PlanTable`], which travels with them.
 //! - [`memory`]: all adapters in memory, with faults that a test controls.
 //! - `simulation`: with the feature `testing`, machines with disks and lines on virtual time.
 //! - [`suite`]: the conformance suite that tests a log store.
@@ -30,6 +31,7 @@ pub use openraft_engine as engine;
 mod entries;
 mod error;
 pub mod memory;
+mod plan;
 mod runtime;
 mod sessions;
 #[cfg(feature = "testing")]
@@ -48,6 +50,7 @@ pub use entries::{
     proposal_weight,
 };
 pub use error::{Fatal, NetworkError, ReadError, ServerError, StorageError};
+pub use plan::{MAX_PLAN_BYTES, PlanEdit, PlanKey, PlanRow, PlanTable};
 pub use runtime::{Alarm, Clock, Elapsed, Env, Spawn, TaskHandle, panic_text};
 pub use sessions::{
     ClientSessions, MAX_KEPT_REPLY_BYTES, MAX_SESSIONS, SESSION_LIFETIME, SessionError, SessionResult,

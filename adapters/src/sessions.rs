@@ -20,7 +20,7 @@ use openraft_engine::ClusterVersion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{ClientSession, Entry, EntryPayload, LogIdOf, RaftTypeConfig, codec};
+use crate::{ClientSession, Entry, EntryPayload, LogIdOf, PlanKey, PlanTable, RaftTypeConfig, codec};
 
 /// A session expires after this time without a write.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
@@ -31,7 +31,7 @@ pub const MAX_SESSIONS: usize = 65_536;
 /// How many bytes all kept replies may have together. If they have more, the oldest replies are dropped.
 pub const MAX_KEPT_REPLY_BYTES: usize = 16 << 20;
 
-/// The largest encoded table that is read. It has room for all sessions and all replies that there may be.
+/// The largest encoded table that is read. It has room for all sessions and replies that there may be, and the plan.
 const MAX_TABLE_BYTES: u64 = 64 << 20;
 
 /// Why a write in a session was not executed.
@@ -61,7 +61,7 @@ pub type SessionResult<C> = Result<(LogIdOf<C>, <C as RaftTypeConfig>::R), Sessi
 /// The client sessions of a state machine: for each, its last write and the reply to it.
 ///
 /// A state machine that [keeps sessions](crate::RaftStateMachine::keeps_sessions) passes each entry to
-/// [`apply`](Self::apply), and stores the sessions in its snapshots.
+/// [`apply`](Self::apply), and stores the sessions in its snapshots. They carry the [plan](Self::plan) along.
 pub struct ClientSessions<C: RaftTypeConfig> {
     /// The sessions, by the index of the entry that last used them. The one that was used least recently
     /// comes first.
@@ -77,6 +77,9 @@ pub struct ClientSessions<C: RaftTypeConfig> {
     replies: ReplyCodec<C::R>,
     /// The sessions whose rows are out of date. `None` unless the sessions are stored in rows.
     changed: Option<BTreeSet<u128>>,
+    plan: PlanTable,
+    /// The same for the rows of the plan.
+    changed_in_plan: Option<BTreeSet<PlanKey>>,
 }
 
 #[derive(Clone, Copy)]
@@ -122,8 +125,14 @@ struct Stored<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Clone for ClientSessions<C> {
     fn clone(&self) -> Self {
-        let changed = self.changed.clone();
-        Self { by_use: self.by_use.clone(), by_client: self.by_client.clone(), changed, ..*self }
+        Self {
+            by_use: self.by_use.clone(),
+            by_client: self.by_client.clone(),
+            changed: self.changed.clone(),
+            plan: self.plan.clone(),
+            changed_in_plan: self.changed_in_plan.clone(),
+            ..*self
+        }
     }
 }
 
@@ -169,7 +178,14 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             limits: Limits { sessions: MAX_SESSIONS, reply_bytes: MAX_KEPT_REPLY_BYTES },
             replies,
             changed: None,
+            plan: PlanTable::default(),
+            changed_in_plan: None,
         }
+    }
+
+    /// The plan of groups. It is empty unless entries have [changed it](Entry::changing_plan).
+    pub fn plan(&self) -> &PlanTable {
+        &self.plan
     }
 
     /// How many sessions there are.
@@ -210,6 +226,10 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             }),
             (EntryPayload::Blank, Some(&ClientSession { client_id: ClientSession::TIME, sequence })) => {
                 self.pass(sequence);
+                let changed = entry.plan_change().map(|change| self.plan.apply(entry.log_id.index, change));
+                if let (Some(noted), Some(changed)) = (&mut self.changed_in_plan, changed) {
+                    noted.extend(changed);
+                }
                 None
             }
             (EntryPayload::Blank, Some(session)) => {
@@ -316,7 +336,11 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             return Vec::new();
         }
         let sessions = self.by_use.values().cloned().collect();
-        let table = codec::encode_value(&Stored { time_ms: self.time_ms, sessions });
+        let mut table = codec::encode_value(&Stored { time_ms: self.time_ms, sessions });
+        // Without a plan, earlier releases can read this.
+        if let rows @ [_, ..] = self.plan.rows() {
+            table.extend(codec::encode_value(&rows));
+        }
         let mut encoded = (table.len() as u64).to_le_bytes().to_vec();
         encoded.extend(table);
         encoded
@@ -328,7 +352,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     /// # Errors
     /// If the bytes are no sessions. Then the present ones stay.
     pub fn read(&mut self, version: ClusterVersion, input: &mut dyn Read) -> io::Result<()> {
-        let mut stored = Stored::<C> { time_ms: 0, sessions: Vec::new() };
+        let (mut stored, mut plan) = (Stored::<C> { time_ms: 0, sessions: Vec::new() }, PlanTable::default());
         if version >= ClusterVersion::SESSIONS {
             let mut length = [0; 8];
             input.read_exact(&mut length)?;
@@ -340,12 +364,21 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             if input.take(length).read_to_end(&mut table)? as u64 != length {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let decoded = codec::decode_value(&table);
-            stored = decoded.map_err(|cause| {
+            (stored, plan) = Self::decode(version, &table).map_err(|cause| {
                 io::Error::other(format!("the client sessions cannot be decoded: {cause}"))
             })?;
         }
-        self.replace(stored)
+        self.replace(stored).map(|()| self.plan = plan)
+    }
+
+    fn decode(version: ClusterVersion, table: &[u8]) -> Result<(Stored<C>, PlanTable), String> {
+        match postcard::take_from_bytes(table).map_err(|error| error.to_string())? {
+            (stored, []) => Ok((stored, PlanTable::default())),
+            (stored, rows) if version >= ClusterVersion::PLAN => {
+                Ok((stored, PlanTable::of(codec::decode_value(rows)?)?))
+            }
+            (_, left) => Err(format!("{} bytes are left over", left.len())),
+        }
     }
 
     fn replace(&mut self, stored: Stored<C>) -> io::Result<()> {

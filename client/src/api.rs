@@ -17,6 +17,8 @@ pub const GROUPS_PATH: &str = "/node/v1/groups";
 pub const CLUSTER_PATH: &str = "/node/v1/cluster";
 /// The state of the groups of all members.
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
+/// The plan of groups.
+pub const PLAN_PATH: &str = "/node/v1/plan";
 /// A member: this path, then the id of the node.
 pub const MEMBERS_PATH: &str = "/node/v1/members/";
 /// Transfers the leadership.
@@ -33,13 +35,15 @@ pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
 pub const BACKUP_PATH: &str = "/node/v1/backup";
 /// The same, but the node does not ask the leader first, so the state may be old.
 pub const STALE_BACKUP_PATH: &str = "/node/v1/backup?stale=true";
-/// The application: this path, then `session`, `write`, `read` or `applied`.
+/// The application: this path, then `session`, `write`, `read`, `applied` or `slots`.
 pub const APP_PATH: &str = "/node/v1/app/";
 
 /// The type of a body in postcard. Any other body is JSON.
 pub const POSTCARD: &str = "application/octet-stream";
 /// The address of the leader, in an answer of another node.
 pub const LEADER_HEADER: &str = "openraft-leader";
+/// The group that has answered, unless it is the group 0.
+pub const GROUP_HEADER: &str = "openraft-group";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status
@@ -99,6 +103,8 @@ pub enum Code {
     ReplyDropped,
     /// The cluster has no client sessions.
     NoSessions,
+    /// The request names a slot and a group, and the slot belongs to another one.
+    Moved,
 }
 
 impl Code {
@@ -111,9 +117,11 @@ impl Code {
             Self::Unauthorized => (StatusCode::UNAUTHORIZED, Effect::Refused),
             Self::UnknownRoute => (StatusCode::NOT_FOUND, Effect::Refused),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, Effect::Refused),
-            Self::ChangeRefused | Self::TransferFailed | Self::SessionOver | Self::NoSessions => {
-                (StatusCode::CONFLICT, Effect::Refused)
-            }
+            Self::ChangeRefused
+            | Self::TransferFailed
+            | Self::SessionOver
+            | Self::NoSessions
+            | Self::Moved => (StatusCode::CONFLICT, Effect::Refused),
             Self::Refused => (StatusCode::UNPROCESSABLE_ENTITY, Effect::Refused),
             Self::OutcomeUnknown => (StatusCode::GATEWAY_TIMEOUT, Effect::Unknown),
             Self::ReplyDropped => (StatusCode::GONE, Effect::Done),

@@ -19,7 +19,8 @@ use crate::attempts::{self, Attempts, Next, Sent};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use crate::routes::{Route, Routes};
 use crate::sessions::SessionInUse;
-use crate::{Consistency, Protocol, ReadError, Token, WriteError, values};
+use crate::suspects::SHORT_TRIES;
+use crate::{Consistency, Protocol, ReadError, SlotMap, Token, WriteError, slot_of, values};
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -64,6 +65,8 @@ pub struct Client<A: Protocol> {
     within: Duration,
     /// The group that this client asks.
     route: Arc<Route>,
+    /// If it was given a key: the slot of that. Then each call looks for the group first.
+    slot: Option<u16>,
     routes: Arc<Routes>,
     requires_sessions: bool,
     /// An address begins with `https://`, and the connections would be in plain text.
@@ -79,6 +82,7 @@ impl<A: Protocol> Clone for Client<A> {
             token: self.token.clone(),
             within: self.within,
             route: self.route.clone(),
+            slot: self.slot,
             routes: self.routes.clone(),
             requires_sessions: self.requires_sessions,
             lacks_tls: self.lacks_tls,
@@ -108,6 +112,7 @@ impl<A: Protocol> Client<A> {
             exchange: Exchange::new(env_of_caller(), dialer.clone(), Connections::Shared),
             connect: dialer,
             route: routes.of(0),
+            slot: None,
             routes,
             token: None,
             within: WITHIN,
@@ -135,12 +140,58 @@ impl<A: Protocol> Client<A> {
         Self { exchange, connect, route: routes.of(self.route.group), routes, lacks_tls: false, ..self }
     }
 
-    /// A client of another group, with the same connections and settings. It asks the nodes in turn until it finds
-    /// one with a replica of the group, so one of its addresses must have one. This is cheap: all clients that come
+    /// A client of another group, with the same connections and settings. Any node passes its calls on to
+    /// a group of the cluster's plan. Of any other group, one of its addresses must have a replica. This is cheap: all clients that come
     /// from one [`connect`](Self::connect) share the leader and the sessions of each group.
     #[must_use]
     pub fn group(&self, group: u64) -> Self {
-        Self { route: self.routes.of(group), ..self.clone() }
+        Self { route: self.routes.of(group), slot: None, ..self.clone() }
+    }
+
+    /// A client of the group that the cluster's plan gives the [slot](crate::slot_of) of `key`. This is as cheap as
+    /// [`group`](Self::group). In a cluster without a plan, its calls are refused.
+    ///
+    /// ```no_run
+    /// # use openraft_client::{Client, Protocol, WriteError};
+    /// # async fn run<A: Protocol<Command = (String, u64)>>(client: Client<A>) -> Result<(), WriteError> {
+    /// client.key("alice").write(("alice".to_owned(), 5)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn key(&self, key: impl AsRef<[u8]>) -> Self {
+        Self { slot: Some(slot_of(key.as_ref())), ..self.clone() }
+    }
+
+    /// The group of each slot: for work on all groups, and to sort many keys by their groups. The client asks a node
+    /// once, and again when one says that a slot has moved.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the cluster has no plan.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn slots(&self) -> Result<SlotMap, ReadError> {
+        self.slots_until(self.env().now() + self.within).await
+    }
+
+    async fn slots_until(&self, end: Timestamp) -> Result<SlotMap, ReadError> {
+        if let Some(slots) = self.routes.slots.lock().clone() {
+            return Ok(slots);
+        }
+        let answer = self.group(0).look_here("slots", Bytes::new(), end).await?;
+        let slots: SlotMap = values::decode(&answer).map_err(|reason| ReadError::Refused { reason })?;
+        Ok(self.routes.slots.lock().insert(slots).clone())
+    }
+
+    /// This client, with the route to the group that `slot` belongs to.
+    async fn routed(&self, slot: u16, end: Timestamp) -> Result<Self, ReadError> {
+        Ok(Self { route: self.routes.of(self.slots_until(end).await?.group_of(slot)), ..self.clone() })
+    }
+
+    /// Whether a node has said since that the slot of this client is not in its group.
+    fn has_moved(&self) -> bool {
+        self.slot.is_some_and(|slot| self.routes.group_of(slot) != Some(self.route.group))
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
@@ -180,9 +231,31 @@ impl<A: Protocol> Client<A> {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
         let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
-        let reply = self.repeat(body, end).await?;
+        let reply = match self.slot {
+            None => self.repeat(body, end).await?,
+            Some(slot) => Box::pin(self.write_to_slot(slot, body, end)).await?,
+        };
         values::decode(&reply)
             .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) })
+    }
+
+    /// Follows the slot only after a refusal, which is certain. If an attempt may have taken effect, only the session
+    /// in that group can tell.
+    async fn write_to_slot(&self, slot: u16, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
+        loop {
+            let routed = self.routed(slot, end).await.map_err(|error| match error {
+                ReadError::Refused { reason } => WriteError::Refused { reason },
+                error => WriteError::NotWritten { reason: error.to_string() },
+            })?;
+            match routed.repeat(body.clone(), end).await {
+                Err(WriteError::Refused { reason }) if routed.has_moved() => {
+                    if !attempts::has_time(Sent::Write, self.within, self.pause(end).await) {
+                        return Err(WriteError::NotWritten { reason });
+                    }
+                }
+                done => return done,
+            }
+        }
     }
 
     /// Sends a command until it is carried out, is refused, may not be repeated, or its time is over. Returns
@@ -190,9 +263,10 @@ impl<A: Protocol> Client<A> {
     async fn repeat(&self, body: Bytes, end: Timestamp) -> Result<Bytes, WriteError> {
         let mut session = self.session(end).await?;
         let mut path = session.next_write();
-        let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
+        let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
         loop {
-            match self.ask(&path, body.clone(), end, &mut refusal).await.map_err(WriteError::from) {
+            tries.may_repeat = session.is_open();
+            match self.ask(&path, body.clone(), end, &mut tries).await.map_err(WriteError::from) {
                 Ok(reply) => return Ok(reply),
                 // Nothing was written. Another session will do, or none if the cluster has none any more.
                 Err(WriteError::SessionOver { reason } | WriteError::NoSessions { reason })
@@ -214,12 +288,12 @@ impl<A: Protocol> Client<A> {
 
     /// A session that no other write uses: one that is open already, or a new one.
     async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
-        let (mut attempts, mut refusal) = (Attempts::new(self.within), None);
+        let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
         loop {
             if let Some(lent) = self.route.sessions.lend(self.requires_sessions) {
                 return Ok(lent);
             }
-            let reason = match self.ask("session", Bytes::new(), end, &mut refusal).await {
+            let reason = match self.ask("session", Bytes::new(), end, &mut tries).await {
                 Ok(id) => match values::decode(&id) {
                     Ok(id) => return Ok(self.route.sessions.opened(id)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
@@ -304,9 +378,26 @@ impl<A: Protocol> Client<A> {
 
     /// Repeats a request that changes nothing, until a node answers or refuses it.
     async fn look(&self, path: &str, body: Bytes) -> Result<Bytes, ReadError> {
-        let (end, mut refusal) = (self.env().now() + self.within, None);
+        let end = self.env().now() + self.within;
+        let Some(slot) = self.slot else { return self.look_here(path, body, end).await };
         loop {
-            let reason = match self.ask(path, body.clone(), end, &mut refusal).await {
+            let routed = Box::pin(self.routed(slot, end)).await?;
+            match Box::pin(routed.look_here(path, body.clone(), end)).await {
+                Err(ReadError::Refused { reason }) if routed.has_moved() => {
+                    if !attempts::has_time(Sent::Read, self.within, self.pause(end).await) {
+                        return Err(ReadError::NotConfirmed { within: self.within, reason });
+                    }
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// The same, in the group of this client's route.
+    async fn look_here(&self, path: &str, body: Bytes, end: Timestamp) -> Result<Bytes, ReadError> {
+        let mut tries = Tries::default();
+        loop {
+            let reason = match self.ask(path, body.clone(), end, &mut tries).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => match attempts::next(Sent::Read, error.code.effect()) {
                     Next::Again | Next::AgainInDoubt | Next::Later | Next::LaterOrStop => error.message,
@@ -333,29 +424,30 @@ impl<A: Protocol> Client<A> {
 
     /// Asks one node, until `end`. If no node answers, the error has the code that a node would give to the
     /// same effect.
-    ///
-    /// `refused` keeps the last refusal of a node during this call. If the next node does not answer, the
-    /// error repeats it, because it usually names the cause.
     async fn ask(
         &self,
         path: &str,
         body: Bytes,
         end: Timestamp,
-        refused: &mut Option<String>,
+        tries: &mut Tries,
     ) -> Result<Bytes, ErrorBody> {
         if self.lacks_tls {
             let message = "an address of the client begins with https://: give the client certificates";
             return Err(ErrorBody::new(Code::Unauthorized, message));
         }
-        let Some(target) = self.route.targets.current() else {
+        let Some(target) = self.target() else {
             return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
         };
         let left = end.since(self.env().now());
-        let request = Request::new(Method::POST, self.route.path(path))
+        let request = Request::new(Method::POST, self.route.path(path, self.slot))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
-        let (effect, what) = match self.exchange.ask(&target, request, left).await {
+        let has_others = self.route.targets.addresses().iter().any(|other| *other != target);
+        let is_short = tries.may_repeat && tries.unanswered < SHORT_TRIES && has_others;
+        let answer = self.routes.suspects.ask(&self.exchange, &target, request, left, is_short).await;
+        tries.unanswered += u32::from(answer.is_err());
+        let (effect, what) = match answer {
             Ok(answer) => {
                 let leader = answer.headers.get(LEADER_HEADER).and_then(|leader| leader.to_str().ok());
                 if let Some(leader) = leader {
@@ -364,9 +456,15 @@ impl<A: Protocol> Client<A> {
                 if answer.status.is_success() {
                     return Ok(answer.body);
                 }
-                if let Some(error) = refusal(&target, &answer) {
+                if let Some(mut error) = refusal(&target, &answer) {
+                    if (path, error.code) == ("slots", Code::UnknownRoute) {
+                        error.message += ". Or it runs an earlier release, which knows no keys";
+                    }
                     self.route.targets.failed(&target);
-                    *refused = Some(format!("{target} answered: {}", error.message));
+                    if error.code == Code::Moved {
+                        *self.routes.slots.lock() = None;
+                    }
+                    tries.refusal = Some(format!("{target} answered: {}", error.message));
                     return Err(error);
                 }
                 // A proxy may say this after the node has carried out the request.
@@ -394,8 +492,42 @@ impl<A: Protocol> Client<A> {
             self.route.targets.failed(&target);
             Code::OutcomeUnknown
         };
-        let earlier = refused.as_ref().map(|earlier| format!("; earlier, {earlier}")).unwrap_or_default();
+        let earlier =
+            tries.refusal.as_ref().map(|earlier| format!("; earlier, {earlier}")).unwrap_or_default();
         Err(ErrorBody::new(code, format!("{target} {what}{earlier}")))
+    }
+
+    /// The node to ask now. One that has lately not answered is passed over, unless all have not.
+    fn target(&self) -> Option<String> {
+        let (targets, now) = (&self.route.targets, self.env().now());
+        let is_suspect = |target: &String| self.routes.suspects.has(target, now);
+        let mut target = targets.current()?;
+        if is_suspect(&target) && !targets.addresses().iter().all(is_suspect) {
+            for _ in 0..=targets.addresses().len() {
+                targets.failed(&target);
+                target = targets.current()?;
+                if !is_suspect(&target) {
+                    break;
+                }
+            }
+        }
+        Some(target)
+    }
+}
+
+/// What the attempts of one call have met.
+struct Tries {
+    /// Whether the request may be sent again if it gets no answer.
+    may_repeat: bool,
+    unanswered: u32,
+    /// The last refusal of a node. If the next node does not answer, the error repeats it, because it usually names
+    /// the cause.
+    refusal: Option<String>,
+}
+
+impl Default for Tries {
+    fn default() -> Self {
+        Self { may_repeat: true, unanswered: 0, refusal: None }
     }
 }
 

@@ -27,7 +27,7 @@ pub use openraft_network_http::Dialer;
 use openraft_network_http::{REQUIRES_TLS_HEADER, innermost};
 
 use crate::Token;
-use crate::api::{Effect, TOKEN_CHALLENGE};
+use crate::api::{Effect, HEALTH_PATH, TOKEN_CHALLENGE};
 use connect::Connector;
 pub use connect::{Connect, HttpVersion, Stream};
 use runtime::Runtime;
@@ -79,6 +79,10 @@ impl Request {
     pub fn header(mut self, name: &'static str, value: HeaderValue) -> Self {
         self.headers.insert(HeaderName::from_static(name), value);
         self
+    }
+
+    pub(crate) fn body_bytes(&self) -> usize {
+        self.body.len()
     }
 
     /// Sets the body.
@@ -240,6 +244,28 @@ impl Exchange {
             biased;
             answer = self.whole(request) => answer,
             () = silent => Err(NoAnswer::Silent(within)),
+        }
+    }
+
+    /// Whether `target` shows no sign of life for this time after it was asked whether it runs. On a slow line the
+    /// answer may wait behind others, which are signs too. Only for [`Connections::Shared`].
+    pub(crate) async fn is_silent(&self, target: &str, within: Duration) -> bool {
+        let Ok(mut request) = self.addressed(target, Request::new(Method::GET, HEALTH_PATH)) else {
+            return false;
+        };
+        let mut connection = capture_connection(&mut request);
+        let stays_silent = async {
+            let mut extras = hyper::http::Extensions::new();
+            connection.wait_for_connection_metadata().await.as_ref()?.get_extras(&mut extras);
+            let signs = extras.remove::<liveness::Signs>()?;
+            let before = signs.count();
+            self.env.sleep(within).await;
+            Some(signs.count() == before)
+        };
+        tokio::select! {
+            biased;
+            _ = self.whole(request) => false,
+            is_silent = stays_silent => is_silent == Some(true),
         }
     }
 

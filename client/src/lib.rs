@@ -39,7 +39,8 @@
 //! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be
 //!   for a query.
 //! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts`
-//!   decides what may be sent again, and `targets` to which node.
+//!   decides what may be sent again, and `targets` and `suspects` to which node.
+//! - [`slot_of`], [`SlotMap`]: the group of a key.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
 //! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how
@@ -55,6 +56,8 @@ mod error;
 pub mod exchange;
 mod routes;
 mod sessions;
+mod slots;
+mod suspects;
 mod targets;
 mod token;
 mod values;
@@ -64,11 +67,13 @@ pub use client::Client;
 pub use error::{ReadError, WriteError};
 pub use openraft_engine::LogId;
 pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, TlsMode, TokenHolder};
+pub use slots::{SLOTS, SlotMap, slot_of};
 pub use token::{Token, TokenError};
 
 /// What `openraft-node` and `openraft-ctl` need besides. It may change with every release.
 #[doc(hidden)]
 pub mod shared {
+    pub use crate::suspects::{SHORT_TRIES, Suspects};
     pub use crate::targets::Targets;
     pub mod attempts {
         pub use crate::attempts::*;

@@ -5,13 +5,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::SlotMap;
 use crate::api::APP_PATH;
 use crate::sessions::Sessions;
+use crate::suspects::Suspects;
 use crate::targets::Targets;
 
 pub(crate) struct Routes {
     addresses: Vec<String>,
     groups: Mutex<BTreeMap<u64, Arc<Route>>>,
+    /// Once a node has told it.
+    pub(crate) slots: Mutex<Option<SlotMap>>,
+    pub(crate) suspects: Suspects,
 }
 
 /// Each group has a leader and sessions of its own.
@@ -23,7 +28,11 @@ pub(crate) struct Route {
 
 impl Routes {
     pub(crate) fn new(addresses: Vec<String>) -> Self {
-        Self { addresses, groups: Mutex::default() }
+        Self { addresses, groups: Mutex::default(), slots: Mutex::default(), suspects: Suspects::default() }
+    }
+
+    pub(crate) fn group_of(&self, slot: u16) -> Option<u64> {
+        self.slots.lock().as_ref().map(|slots| slots.group_of(slot))
     }
 
     pub(crate) fn of(&self, group: u64) -> Arc<Route> {
@@ -36,11 +45,12 @@ impl Routes {
 impl Route {
     /// The whole path of `call`, which may have a query. The group 0 is not named, because release 0.2.0 refuses
     /// that.
-    pub(crate) fn path(&self, call: &str) -> String {
-        match (self.group, call.contains('?')) {
+    pub(crate) fn path(&self, call: &str, slot: Option<u16>) -> String {
+        let separator = if call.contains('?') { '&' } else { '?' };
+        match (self.group, slot) {
             (0, _) => format!("{APP_PATH}{call}"),
-            (group, true) => format!("{APP_PATH}{call}&group={group}"),
-            (group, false) => format!("{APP_PATH}{call}?group={group}"),
+            (group, None) => format!("{APP_PATH}{call}{separator}group={group}"),
+            (group, Some(slot)) => format!("{APP_PATH}{call}{separator}group={group}&slot={slot}"),
         }
     }
 }

@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
 use crate::discard::{self, DiscardOptions};
+use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
 use crate::options::{HealthOptions, MemberCommand, RaiseOptions};
@@ -18,7 +19,7 @@ const WHOLE_CLUSTER: &str = "whole_cluster";
 const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `discard`, `require-token`, `member replace`,
+/// An operator's commands: those of [`Command`], and `discard`, `drain`, `require-token`, `member replace`,
 /// `member remove --despite-groups`, `raise-version --app` and `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
@@ -30,6 +31,7 @@ enum ParsedCommand {
     RaiseAppVersion(RaiseOptions),
     Replace(ReplaceOptions),
     Discard(DiscardOptions),
+    Drain(DrainOptions),
     RequireToken(RequireTokenOptions),
     Other(Command),
 }
@@ -48,6 +50,7 @@ impl Commands {
             ParsedCommand::RaiseAppVersion(options) => orders::raise_app_version(options).await,
             ParsedCommand::Replace(options) => replace::replace(options).await,
             ParsedCommand::Discard(options) => discard::discard(options).await,
+            ParsedCommand::Drain(options) => drain::drain(options).await,
             ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
             ParsedCommand::Other(command) => command.run(program).await,
         }
@@ -84,7 +87,7 @@ fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::
 }
 
 fn with_additions(program: clap::Command) -> clap::Command {
-    let program = program.subcommand(require_token::command());
+    let program = program.subcommand(require_token::command()).subcommand(drain::command());
     let program = change(program, "health", |health| {
         let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
         health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
@@ -123,7 +126,7 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        ["discard", require_token::NAME].contains(&name) || Command::has_subcommand(name)
+        ["discard", drain::NAME, require_token::NAME].contains(&name) || Command::has_subcommand(name)
     }
 }
 
@@ -136,6 +139,9 @@ impl FromArgMatches for Commands {
         if let Some(discard) = matches_of(matches, &["discard"]) {
             return DiscardOptions::from_arg_matches(discard)
                 .map(|options| Self(ParsedCommand::Discard(options)));
+        }
+        if let Some(drain) = matches_of(matches, &[drain::NAME]) {
+            return DrainOptions::from_arg_matches(drain).map(|options| Self(ParsedCommand::Drain(options)));
         }
         if let Some(require) = matches_of(matches, &[require_token::NAME]) {
             return RequireTokenOptions::from_arg_matches(require)

@@ -76,6 +76,7 @@ mod discard;
 pub mod doctor;
 #[doc(hidden)]
 pub mod download;
+mod drain;
 pub mod exit;
 #[doc(hidden)]
 pub mod go_back;

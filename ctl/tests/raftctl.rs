@@ -4,17 +4,27 @@
 
 use std::path::Path;
 use std::process::Output;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_node::axum::routing::get;
 use openraft_node::axum::{Json, Router};
 use openraft_node::compiled_once::Sum;
-use openraft_node::{Node, RaftMetrics};
+use openraft_node::exchange::{Connections, Dialer, Env, Exchange, Request};
+use openraft_node::{Client, GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
+const LONG: Duration = Duration::from_secs(60);
+
+type Builder = NodeBuilder<NodeTypes<Sum>, OfApp<Sum>>;
+
 /// Three nodes, and their addresses with commas between them.
 async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {
+    cluster_with(dir, |node| node).await
+}
+
+async fn cluster_with(dir: &Path, build: fn(Builder) -> Builder) -> (Vec<Node<Sum>>, String) {
     let mut bound = Vec::new();
     for _ in 0..3 {
         bound.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
@@ -23,7 +33,7 @@ async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(bound) {
         let node = Node::<Sum>::builder(id, dir.join(id.to_string())).cluster((1..).zip(addresses.clone()));
-        nodes.push(node.listener(listener).start().await.unwrap());
+        nodes.push(build(node).listener(listener).start().await.unwrap());
     }
     for node in &nodes {
         node.ready().await.unwrap();
@@ -275,4 +285,50 @@ async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has
     assert!(refused.contains("its snapshot is damaged or missing"), "{refused}");
     let said = done("", &recover).await;
     assert!(said.contains("must keep its own") && !said.contains("given up"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) =
+        cluster_with(dir.path(), |node| node.serve_clients().plan(GroupPlan::new(6, 2))).await;
+    let exchange = Exchange::new(Env::tokio(), Arc::new(Dialer::new(None, LONG)), Connections::Shared);
+    let post = async |call: &str, body: &'static str| {
+        let request = Request::new(http::Method::POST, format!("/node/v1/app/{call}")).body(body);
+        let answer = exchange.ask(nodes[2].address(), request, LONG).await.unwrap();
+        let group = answer.headers.get("openraft-group").map(|group| group.to_str().unwrap().to_owned());
+        (answer.status.as_u16(), group, text(&answer.body).to_owned())
+    };
+    let client = Client::<Sum>::connect([nodes[0].address()]).within(LONG);
+    for group in 1..=6 {
+        client.group(group).write(group).await.unwrap();
+    }
+    assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain` first"));
+    assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is no member"));
+    assert!(
+        failed(&endpoints, &["backup", &dir.path().join("state").display().to_string()])
+            .await
+            .contains("the cluster has groups")
+    );
+    assert_eq!(
+        done(&endpoints, &["drain", "3"]).await,
+        "ok, node 3 is drained: remove it, and switch it off\n"
+    );
+    assert!(failed(&endpoints, &["drain", "2"]).await.contains("there is no place"));
+
+    // The key has the slot 14,630.
+    assert_eq!(post("write?key=12345%36789", "10").await, (200, Some("6".to_owned()), "16".to_owned()));
+    assert_eq!(post("read?slot=14630&group=6", "null").await.2, "16");
+    assert_eq!(post("slots", "").await.2, r#"{"groups":6,"moved":[]}"#);
+    for (call, status, code) in [
+        ("write?slot=14630&group=5", 409, "moved"),
+        ("write?slot=16384", 400, "bad_query"),
+        ("write?group=6&session=1&number=1", 409, "session_over"),
+        ("write?group=7", 503, "not_ready"),
+    ] {
+        let (found, _, body) = post(call, "1").await;
+        assert!(found == status && body.contains(code), "{call}: {found} {body}");
+    }
+    assert!(done(&endpoints, &["member", "remove", "3"]).await.contains("is removed"));
+    assert!(failed(&endpoints, &["drain", "3", "--cancel"]).await.contains("no member"));
 }

@@ -27,6 +27,8 @@ impl ClusterVersion {
     pub const STREAMS: Self = Self(8);
     /// A membership can state the version of the application. This came together with the one before.
     pub const APP_VERSION: Self = Self::STREAMS;
+    /// Entries and snapshots can hold a plan of groups.
+    pub const PLAN: Self = Self(9);
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -34,7 +36,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::STREAMS;
+    pub const NEWEST: Self = Self::PLAN;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

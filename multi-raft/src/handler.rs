@@ -130,6 +130,12 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         let done = GroupReply::Done { group_id };
         match question {
             GroupQuestion::Join { node, promote } => {
+                // A member asks too, when it has another address.
+                if let (false, Err(reason)) =
+                    (running.knows(&from), (replicas.parts.admits)(group, group_id, from))
+                {
+                    return not_now(reason);
+                }
                 let request = JoinRequest { from, node, cluster_name, cluster_id: Some(group_id), promote };
                 match running.admission.join(request).await {
                     JoinReply::Admitted { cluster_id } => GroupReply::Done { group_id: cluster_id },

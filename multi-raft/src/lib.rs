@@ -100,6 +100,7 @@
 //!   - `founding`: a new group, if no other node has it. `joining`: a new replica. `creation`: both, from a
 //!     list of nodes.
 //!   - `leaving`: gives up a replica with the leader's consent. `discarding`: without it.
+//!   - `assigned`: replicas whose ids a plan has recorded before.
 //! - `upkeep`: what the node does by itself.
 //!   - `round`: one pass of a task. `survey`: which groups need which upkeep.
 //!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that were not told.
@@ -126,7 +127,7 @@ mod upkeep;
 pub use error::{GroupError, MultiError};
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};
-pub use parts::{MultiNetwork, MultiParts, OnStart, REST_MS, StateMachines};
+pub use parts::{Admits, MultiNetwork, MultiParts, OnStart, REST_MS, StateMachines};
 pub use placement::{Placement, place, preferred_leader};
 pub use running::arrival::Standing;
 pub use running::status::{GroupReplica, GroupStatus};

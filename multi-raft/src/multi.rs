@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use openraft_adapters::{RaftLogStorage, RaftTypeConfig, SnapshotStore};
 use openraft_core::Raft;
+use openraft_engine::{ClusterId, StoreId};
 
 use crate::concurrent::for_each;
 use crate::error::{GroupError, MultiError};
@@ -15,7 +16,7 @@ use crate::handler::GroupRequestHandler;
 use crate::lifecycle::founding::Founder;
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
-use crate::lifecycle::{creation, discarding, joining, leaving};
+use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
 use crate::parts::{MultiParts, OWN_GROUP};
 use crate::running::address::tell_address;
 use crate::running::status::{GroupReplica, GroupStatus};
@@ -196,6 +197,65 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         F: Future<Output = Result<T, String>> + Send,
     {
         discarding::discard(&self.inner, group, keep).await
+    }
+
+    /// Creates a replica with the store `store_id`, in the group with the id `group_id`. It asks `members` to admit
+    /// it as a voter, and this does not wait for that. Without members, it is the first one of a new group, and
+    /// nobody is asked whether that exists.
+    ///
+    /// This is for a caller that records both ids elsewhere first. **Draw each store id at random, and the id of a
+    /// new group too, and never use one in a second call:** the second replica would not know the votes of the first.
+    ///
+    /// # Errors
+    /// [`GroupError::Exists`] if this node has a replica. For the others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is created anyway.
+    pub async fn create_assigned(
+        &self,
+        group: u64,
+        group_id: ClusterId,
+        store_id: StoreId,
+        members: Vec<C::Node>,
+    ) -> Result<(), GroupError> {
+        assigned::create(&self.inner, group, group_id, store_id, members).await
+    }
+
+    /// **Deletes this node's replica** if its group has the id `group_id`, without asking anybody. The number stays
+    /// free. This is for a group that was given up before it took data.
+    ///
+    /// # Errors
+    /// [`GroupError::NoReplica`] if no such replica runs. For the others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is deleted anyway.
+    pub async fn drop_abandoned(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError> {
+        assigned::drop_abandoned(&self.inner, group, group_id).await
+    }
+
+    /// Deletes this node's replica if it has neither entries nor a snapshot, without asking anybody. The group may
+    /// have admitted it as a learner: remove it there.
+    ///
+    /// # Errors
+    /// [`GroupError::Refused`] if it has data. For the others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is deleted anyway.
+    pub async fn drop_empty(&self, group: u64) -> Result<(), GroupError> {
+        assigned::drop_empty(&self.inner, group).await
+    }
+
+    /// Asks the group whether this node's replica is still a member, and deletes it if a leader confirms that it is
+    /// not. A replica that has joined asks by itself. One that is still joining does not: it asks to be admitted.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica may still be deleted.
+    pub async fn drop_if_removed(&self, group: u64) {
+        if let Some(running) =
+            self.inner.running(group).filter(|running| running.identity.group_id().is_some())
+        {
+            excluded::check_member(&self.inner, &running, running.others()).await;
+        }
     }
 
     /// This node's replica of a group, if it runs.

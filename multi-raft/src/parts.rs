@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use openraft_adapters::{
     Env, GroupNetwork, GroupStore, MailboxMap, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig,
-    SnapshotStore,
+    ReplicaOf, SnapshotStore,
 };
 use openraft_core::{Config, Raft, SharedBudget, Sleepers};
-use openraft_engine::ClusterVersion;
+use openraft_engine::{ClusterId, ClusterVersion};
 
 /// The group that a node has without this crate.
 pub(crate) const OWN_GROUP: u64 = 0;
@@ -23,7 +23,10 @@ pub type StateMachines<C> =
     Box<dyn Fn(u64, Arc<dyn SnapshotStore<C>>) -> Box<dyn RaftStateMachine<C>> + Send + Sync>;
 
 /// See [`MultiParts::on_start`].
-pub type OnStart<C> = Arc<dyn Fn(u64, &Raft<C>) -> Box<dyn Send + Sync> + Send + Sync>;
+pub type OnStart<C> = Arc<dyn Fn(u64, Option<ClusterId>, &Raft<C>) -> Box<dyn Send + Sync> + Send + Sync>;
+
+/// See [`MultiParts::admits`].
+pub type Admits<C> = Arc<dyn Fn(u64, ClusterId, ReplicaOf<C>) -> Result<(), String> + Send + Sync>;
 
 /// The network of a node with several groups. Every type that implements these two traits implements this
 /// one.
@@ -77,9 +80,12 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// that `lead` takes every group for new of which this node has no replica.
     #[allow(clippy::type_complexity)]
     pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
-    /// Is called when a replica has started, with its group. What it returns is dropped with the replica. It must
-    /// not block. Default: none.
+    /// Is called when a replica has started, with its group and the id of that, if it knows one. What it returns is
+    /// dropped with the replica. It must not block. Default: none.
     pub on_start: Option<OnStart<C>>,
+    /// Says whether the group with this number and this id may admit a new replica. After an error, that waits and
+    /// asks again. It must not block. Default: all may join.
+    pub admits: Admits<C>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,
     /// With this, a leader checks that a node answers at its address before it writes the address into the
@@ -119,6 +125,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             version: Arc::new(|| ClusterVersion::FIRST),
             members: Arc::new(|| Some(BTreeMap::new())),
             on_start: None,
+            admits: Arc::new(|_, _, _| Ok(())),
             env: Env::tokio(),
             probe: None,
         }

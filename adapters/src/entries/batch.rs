@@ -56,7 +56,11 @@ impl<C: RaftTypeConfig> EntryBatch<C> {
     /// # Panics
     /// Like [`new`](Self::new). With debug assertions, also if the weight is wrong.
     pub fn weighed(mut entries: Vec<Entry<C>>, weight: u64) -> Arc<Self> {
-        debug_assert_eq!(weight, entries.iter().map(Entry::size).sum(), "must be the weight of the entries");
+        debug_assert_eq!(
+            weight,
+            entries.iter().map(Entry::size).sum::<u64>(),
+            "must be the weight of the entries"
+        );
         entries.shrink_to_fit();
         Self::with_encoded(entries, weight, OnceLock::new())
     }

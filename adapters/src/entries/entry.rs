@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use openraft_engine::{ClusterVersion, LogId, Membership, RaftEntry};
 use serde::{Deserialize, Serialize};
 
@@ -24,13 +25,15 @@ const STATES_VERSION: u32 = 1;
 /// The flag of an entry kind that does not exist in any release. Tests use it to imitate a newer release.
 #[cfg(feature = "next-release")]
 const MADE_UP: u32 = 2;
+/// The flag of an entry that changes the plan. The change follows its payload.
+pub(super) const CHANGES_PLAN: u32 = 4;
 
 /// All flags that this release understands.
 #[cfg(not(feature = "next-release"))]
-pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION;
+pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | CHANGES_PLAN;
 /// All flags that this release understands.
 #[cfg(feature = "next-release")]
-pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | MADE_UP;
+pub(crate) const KNOWN_FLAGS: u32 = STATES_VERSION | CHANGES_PLAN | MADE_UP;
 
 /// Identifies one write of a client, so that a repeated write can be recognised.
 /// [`ClientSessions`](crate::ClientSessions) does this.
@@ -53,11 +56,13 @@ impl ClientSession {
     /// since the last such entry, at least. From this, all state machines know alike which sessions have
     /// expired.
     pub const TIME: u128 = 0;
+
+    /// An entry that [changes the plan](Entry::changing_plan) has this in place of a session. It says that no time
+    /// has passed, and so changes no session.
+    pub const OF_PLAN: Self = Self { client_id: Self::TIME, sequence: 0 };
 }
 
 /// One entry of the log.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
 pub struct Entry<C: RaftTypeConfig> {
     pub(crate) flags: u32,
     /// The index of the entry, and the leader that proposed it.
@@ -66,6 +71,8 @@ pub struct Entry<C: RaftTypeConfig> {
     pub session: Option<Box<ClientSession>>,
     /// The content.
     pub payload: EntryPayload<C>,
+    /// Set exactly if the flags say so. In a box, because nearly all entries have none.
+    pub(super) plan_change: Option<Box<Bytes>>,
 }
 
 /// The content of an entry.
@@ -85,7 +92,21 @@ impl<C: RaftTypeConfig> Entry<C> {
     pub fn new(log_id: LogIdOf<C>, payload: EntryPayload<C>) -> Self {
         let states_version = matches!(&payload, EntryPayload::Membership(membership)
             if membership.version() > ClusterVersion::FIRST);
-        Self { flags: if states_version { STATES_VERSION } else { 0 }, log_id, session: None, payload }
+        let flags = if states_version { STATES_VERSION } else { 0 };
+        Self { flags, log_id, session: None, payload, plan_change: None }
+    }
+
+    /// A blank entry with [edits](crate::PlanEdit::encode) of the plan. Only a cluster of the version
+    /// [`ClusterVersion::PLAN`] may contain it. A log store that does not keep entries in their serialised form
+    /// must keep the [`plan_change`](Self::plan_change) too.
+    pub fn changing_plan(log_id: LogIdOf<C>, change: Bytes) -> Self {
+        let blank = Self::new(log_id, EntryPayload::Blank).in_session(ClientSession::OF_PLAN);
+        Self { flags: CHANGES_PLAN, plan_change: Some(Box::new(change)), ..blank }
+    }
+
+    /// The edits, if this entry [changes the plan](Self::changing_plan).
+    pub fn plan_change(&self) -> Option<&Bytes> {
+        self.plan_change.as_deref()
     }
 
     /// The same entry as a part of a client session.
@@ -109,7 +130,7 @@ impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for Entry<C> {
     fn size(&self) -> u64 {
         ENTRY_OVERHEAD_BYTES
             + match &self.payload {
-                EntryPayload::Blank => 0,
+                EntryPayload::Blank => self.plan_change().map_or(0, codec::encoded_size),
                 EntryPayload::Normal(data) => return proposal_weight::<C>(data),
                 EntryPayload::Membership(membership) => codec::encoded_size(membership),
             }

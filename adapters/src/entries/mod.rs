@@ -4,6 +4,7 @@ mod batch;
 pub mod codec;
 mod entry;
 mod few;
+mod form;
 mod range;
 
 pub use batch::{EntryBatch, EntryRun};

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::{ClientSessions, Stored};
-use crate::{RaftTypeConfig, codec};
+use crate::{PlanKey, PlanTable, RaftTypeConfig, codec};
 
 impl<C: RaftTypeConfig> ClientSessions<C> {
     /// How much time leaders have counted, in milliseconds. Store it with the [rows](Self::take_rows).
@@ -35,6 +35,25 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             .map_err(|cause| io::Error::other(format!("a client session cannot be decoded: {cause}")))?;
         self.replace(Stored { time_ms, sessions })?;
         self.changed = Some(Default::default());
+        Ok(())
+    }
+
+    /// Like [`take_rows`](Self::take_rows), for the rows of the [plan](Self::plan).
+    pub fn take_plan_rows(&mut self) -> Vec<(PlanKey, Option<Vec<u8>>)> {
+        let changed = self.changed_in_plan.replace(Default::default());
+        let changed = changed.unwrap_or_else(|| self.plan.rows().iter().map(|row| row.key).collect());
+        changed.into_iter().map(|key| (key, self.plan.get(key).map(codec::encode_value))).collect()
+    }
+
+    /// Like [`read_rows`](Self::read_rows), for the rows of the plan. Call it after that.
+    ///
+    /// # Errors
+    /// If a row is none of the plan. Then the present plan stays.
+    pub fn read_plan_rows<'a>(&mut self, rows: impl IntoIterator<Item = &'a [u8]>) -> io::Result<()> {
+        let plan =
+            rows.into_iter().map(codec::decode_value).collect::<Result<_, _>>().and_then(PlanTable::of);
+        self.plan = plan.map_err(|cause| io::Error::other(format!("the plan cannot be decoded: {cause}")))?;
+        self.changed_in_plan = Some(Default::default());
         Ok(())
     }
 }

@@ -155,7 +155,7 @@ fn a_reply_that_is_dropped_for_room_leaves_the_number_of_its_write() {
 fn an_earlier_version_of_the_cluster_stores_no_sessions() {
     let mut machine = Machine::new(MANY);
     machine.open(ADA);
-    assert_eq!(machine.sessions.encode(ClusterVersion::STATED), []);
+    assert_eq!(machine.sessions.encode(ClusterVersion::STATED), b"");
     machine.sessions.read(ClusterVersion::STATED, &mut io::empty()).unwrap();
     assert!(machine.sessions.is_empty());
 }

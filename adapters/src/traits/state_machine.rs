@@ -217,6 +217,12 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         false
     }
 
+    /// Whether the state machine keeps the [plan](crate::ClientSessions::plan) with its sessions. `false`, the
+    /// default: then the node proposes no change of it. The core calls this once, when the node starts.
+    fn keeps_plan(&self) -> bool {
+        false
+    }
+
     /// Like [`apply`](Self::apply), for entries of which at least one has a
     /// [`session`](crate::Entry::session). Returns one result for each
     /// [`Normal`](crate::EntryPayload::Normal) entry. The core calls this only for a state machine that

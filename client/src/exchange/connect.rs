@@ -17,7 +17,7 @@ use openraft_network_http::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service;
 
-use super::liveness::Watched;
+use super::liveness::{Signs, Watched};
 
 /// The bytes of a connection, in both directions.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -83,22 +83,23 @@ impl Service<Uri> for Connector {
         async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let mut stream = connect.connect(address, version).await?;
+            let signs = Signs::default();
             // HTTP/1.1 has no pings, so a node that works on an answer is silent.
             if version == HttpVersion::Http2 {
-                stream = Box::new(Watched::new(stream, env));
+                stream = Box::new(Watched::new(stream, env, signs.clone()));
             }
-            Ok(Opened(TokioIo::new(stream)))
+            Ok(Opened(TokioIo::new(stream), signs))
         }
         .boxed()
     }
 }
 
 /// A [`Stream`] in the form that hyper's pool needs.
-pub(super) struct Opened(TokioIo<Box<dyn Stream>>);
+pub(super) struct Opened(TokioIo<Box<dyn Stream>>, Signs);
 
 impl Connection for Opened {
     fn connected(&self) -> Connected {
-        Connected::new()
+        Connected::new().extra(self.1.clone())
     }
 }
 

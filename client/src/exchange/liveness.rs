@@ -7,6 +7,8 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -23,6 +25,16 @@ pub(super) const PING_AFTER: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(500);
 const SILENT_TICKS: u32 = 8;
 
+/// Counts the signs of life on one connection.
+#[derive(Clone, Default)]
+pub(super) struct Signs(Arc<AtomicU64>);
+
+impl Signs {
+    pub(super) fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// A stream that fails after some seconds without a sign of life.
 pub(super) struct Watched<S> {
     stream: S,
@@ -32,11 +44,17 @@ pub(super) struct Watched<S> {
     silent: u32,
     /// Whether the last write had to wait.
     blocked: bool,
+    signs: Signs,
 }
 
 impl<S> Watched<S> {
-    pub(super) fn new(stream: S, env: Env) -> Self {
-        Self { stream, tick: env.sleep(TICK), env, silent: 0, blocked: false }
+    pub(super) fn new(stream: S, env: Env, signs: Signs) -> Self {
+        Self { stream, tick: env.sleep(TICK), env, silent: 0, blocked: false, signs }
+    }
+
+    fn note_sign(&mut self) {
+        self.silent = 0;
+        self.signs.0.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ready when the silence has lasted too long.
@@ -57,7 +75,7 @@ impl<S> Watched<S> {
             return self.poll_silence(cx);
         }
         if std::mem::take(&mut self.blocked) {
-            self.silent = 0;
+            self.note_sign();
         }
         result
     }
@@ -73,7 +91,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         if result.is_pending() {
             return self.poll_silence(cx);
         }
-        self.silent = 0;
+        self.note_sign();
         result
     }
 }

@@ -16,7 +16,7 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
     running: &Arc<Running<C>>,
     members: Vec<Addressee<C>>,
 ) {
-    let (group, group_id) = (running.group, running.identity.record().group_id);
+    let (group, group_id) = (running.group, running.identity.group_id());
     let admitted = running.admitted();
     let request =
         replicas.peers().question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);

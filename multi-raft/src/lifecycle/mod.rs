@@ -3,6 +3,7 @@
 //! `replicas` is the base: only it starts a replica, or removes data. Each of the other modules is one
 //! procedure on top of it.
 
+pub(crate) mod assigned;
 pub(crate) mod changes;
 pub(crate) mod creation;
 pub(crate) mod destroying;

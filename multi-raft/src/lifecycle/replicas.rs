@@ -212,16 +212,25 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if let Some(running) = self.lock().running.get(&group) {
             return Ok(running.clone());
         }
+        let (store, failed) = (&self.parts.store, |error: StorageError| GroupError::failed(group, error));
+        let store_id = StoreId(store.draw().map_err(failed)?);
+        self.create_recorded(group, GroupRecord { store_id, group_id, stage }).await
+    }
+
+    /// Like [`create`](Self::create), for a group of which no replica runs. No replica has had this store id.
+    pub(crate) async fn create_recorded(
+        &self,
+        group: u64,
+        record: GroupRecord<C::Node>,
+    ) -> Result<Arc<Running<C>>, GroupError> {
         let failed = |error: StorageError| GroupError::failed(group, error);
         self.clear_leftover(group).await?;
         if self.has_data(group).await.map_err(failed)? {
             return Err(self.note_failure(group, NO_RECORD));
         }
         self.may_change(group)?;
-        let store = &self.parts.store;
-        let start = if stage == GroupStage::Led { Start::Founding } else { Start::Existing };
-        let record = GroupRecord { store_id: StoreId(store.draw().map_err(failed)?), group_id, stage };
-        store.record(group, Some(record.clone())).await.map_err(failed)?;
+        let start = if record.stage == GroupStage::Led { Start::Founding } else { Start::Existing };
+        self.parts.store.record(group, Some(record.clone())).await.map_err(failed)?;
         {
             let mut groups = self.lock();
             groups.former.remove(&group);
@@ -231,7 +240,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Whether the store has entries or a snapshot of a group of which no replica runs.
-    async fn has_data(&self, group: u64) -> Result<bool, StorageError> {
+    pub(crate) async fn has_data(&self, group: u64) -> Result<bool, StorageError> {
         let (log, snapshots) = (self.parts.store.log(group), self.parts.store.snapshots(group));
         Ok(log.log_state().await?.last_log_id.is_some() || snapshots.current().is_some())
     }

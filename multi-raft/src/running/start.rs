@@ -111,7 +111,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     });
     Ok(Arc::new(Running {
         group,
-        _attached: parts.on_start.as_ref().map(|on_start| on_start(group, &raft)),
+        _attached: parts.on_start.as_ref().map(|on_start| on_start(group, identity.group_id(), &raft)),
         raft,
         identity,
         admission,

@@ -17,6 +17,8 @@ pub struct GroupReplica<C: RaftTypeConfig> {
     pub raft: Raft<C>,
     /// The random id of the group. `None` until the group has admitted the replica.
     pub group_id: Option<ClusterId>,
+    /// The same, or else the id of the group that it asks to admit it.
+    pub named_group: Option<ClusterId>,
     /// Whether the replica is joining, a member, or refused. The channel reports every change.
     pub standing: watch::Receiver<Standing>,
     /// While the replica arrives: what it waits for, as a text for an operator.
@@ -46,6 +48,7 @@ impl<C: RaftTypeConfig> GroupReplica<C> {
         Self {
             raft: running.raft.clone(),
             group_id: running.identity.record().group_id,
+            named_group: running.identity.group_id(),
             standing: arriving.standing.clone(),
             waiting: arriving.waiting.clone(),
         }

@@ -4,7 +4,9 @@
 use std::fmt;
 use std::sync::{Arc, Weak};
 
+use async_trait::async_trait;
 use litemap::LiteMap;
+use openraft_adapters::PlanTable;
 use openraft_client::Protocol;
 use openraft_engine::BasicNode;
 use openraft_multi::{GroupError, MultiRaft, StateMachines};
@@ -15,6 +17,7 @@ use super::state::{AnyState, Context, SharedState, StateKind};
 use super::types::NodeTypes;
 use crate::builder::check;
 use crate::observe::group_info::GroupInfo;
+use crate::plan::Tables;
 use crate::raft_node::RaftNode;
 
 /// The states of all groups, as long as their replicas run.
@@ -65,6 +68,20 @@ impl<A: Protocol> GroupStates<A> {
     }
 }
 
+#[async_trait]
+impl<A: Protocol> Tables for GroupStates<A> {
+    fn table(&self, group: u64) -> PlanTable {
+        self.get(group).map(|state| state.gauges().plan()).unwrap_or_default()
+    }
+
+    async fn until_filled(&self, group: u64) {
+        match self.get(group) {
+            Some(state) => state.gauges().until_plan().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
 /// The groups of a node, besides the one that every node has. A group has the same application, with a state
 /// of its own: a partition of the data, for example. It has its own log and leader, and only the nodes that
 /// joined it are members. All groups share the node's port, its connections and its directory. After a
@@ -83,7 +100,9 @@ impl<A: Protocol> GroupStates<A> {
 /// # }
 /// ```
 ///
-/// A node must have formed or joined its cluster before other nodes can join its groups.
+/// A node must have formed or joined its cluster before other nodes can join its groups, and they admit only members
+/// of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves the groups, and these calls
+/// refuse their numbers.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     states: GroupStates<A>,
@@ -104,6 +123,10 @@ impl<A: Protocol> Groups<A> {
         self.node.groups().ok_or(GroupError::Stopped)
     }
 
+    fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
+        if self.get(group).is_some() { Ok(()) } else { self.node.replica.check_may_create(group) }
+    }
+
     /// Creates a group with this node as its only member. If this node has a replica of the group already,
     /// returns that one. So a program may call this at every start. If the replica has lost its snapshot,
     /// this waits until another member sends one.
@@ -119,6 +142,7 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
+        self.check_may_have(group)?;
         self.multi()?.lead(group).await?;
         self.found(group)
     }
@@ -139,6 +163,7 @@ impl<A: Protocol> Groups<A> {
         group: u64,
         members: impl IntoIterator<Item = S>,
     ) -> Result<Group<A>, GroupError> {
+        self.check_may_have(group)?;
         let mut members: Vec<BasicNode> = members.into_iter().map(BasicNode::new).collect();
         for member in &members {
             check::reachable("a member", &member.addr)
@@ -163,6 +188,7 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the node leaves anyway.
     pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
+        self.node.replica.check_not_planned(group)?;
         self.multi()?.leave(group).await
     }
 
@@ -174,10 +200,11 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group may still be destroyed.
     pub async fn destroy(&self, group: u64) -> Result<(), GroupError> {
+        self.node.replica.check_not_planned(group)?;
         self.multi()?.destroy(group).await
     }
 
-    /// This node's replica of a group.
+    /// This node's replica of a group. That of a planned group is returned once it may take data.
     pub fn get(&self, group: u64) -> Option<Group<A>> {
         let node = self.node.of_group(group)?;
         Some(Group::of(node, self.states.get(group)?))

@@ -9,6 +9,7 @@ use futures::future::{BoxFuture, pending};
 use openraft_adapters::{Env, TaskHandle, panic_text};
 use openraft_client::{Protocol, ReadError, WriteError};
 use openraft_core::{LeadershipChange, Raft, ReadIndexError, ReadPolicy};
+use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
 use super::groups::GroupStates;
@@ -17,6 +18,7 @@ use super::types::NodeTypes;
 use crate::app_version::AppVersion;
 use crate::erased::raft::not_written;
 use crate::order::message::Outcome;
+use crate::plan::Planning;
 
 /// What a [job](crate::NodeBuilder::while_leader) gets: its group, for the one term in which this node leads it.
 /// The handle is cheap to clone. Do not keep it beyond the job: it keeps the replica from ending when the node's
@@ -113,6 +115,7 @@ pub(crate) struct Jobs<A: Protocol> {
     pub(crate) states: GroupStates<A>,
     pub(crate) app_version: Arc<AppVersion>,
     pub(crate) env: Env,
+    pub(crate) planning: Option<Arc<Planning>>,
 }
 
 /// Ends a task when it is dropped.
@@ -126,7 +129,12 @@ impl Drop for Supervising {
 
 impl<A: Protocol> Jobs<A> {
     /// Runs the jobs whenever `raft` leads, until the result is dropped.
-    pub(crate) fn watch(&self, group: u64, raft: &Raft<NodeTypes<A>>) -> Box<dyn Send + Sync> {
+    pub(crate) fn watch(
+        &self,
+        group: u64,
+        group_id: Option<ClusterId>,
+        raft: &Raft<NodeTypes<A>>,
+    ) -> Box<dyn Send + Sync> {
         let Some(state) = self.states.get(group) else { return Box::new(()) };
         let (tell, terms) = watch::channel(None);
         let hook = raft.on_leadership_change(move |change| match change {
@@ -142,7 +150,14 @@ impl<A: Protocol> Jobs<A> {
                 group,
                 term: 0,
             };
-            Supervising(self.env.spawn("leader-job", supervise(job.clone(), leader, terms.clone())))
+            let (planning, supervising) =
+                (self.planning.clone(), supervise(job.clone(), leader, terms.clone()));
+            Supervising(self.env.spawn("leader-job", async move {
+                if let Some(planning) = planning {
+                    planning.until_it_serves(group, group_id).await;
+                }
+                supervising.await;
+            }))
         };
         Box::new((hook, self.jobs.iter().map(supervise).collect::<Vec<_>>()))
     }

@@ -98,6 +98,7 @@ impl<A: App> AppMachine<A> {
         let size = self.attach(&mut restored);
         self.state.replace(restored).await;
         (self.sessions, self.last_applied) = (sessions, last);
+        self.state.gauges().note_plan(self.sessions.plan());
         self.state.gauges().note(last.next_index(), size);
     }
 
@@ -120,6 +121,7 @@ impl<A: App> AppMachine<A> {
         });
         let (results, size);
         (results, self.sessions, self.last_applied, size) = applying.await;
+        self.state.gauges().note_plan(self.sessions.plan());
         self.state.gauges().note(self.last_applied.next_index(), size);
         results
     }
@@ -216,6 +218,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     fn keeps_sessions(&self) -> bool {
+        true
+    }
+
+    fn keeps_plan(&self) -> bool {
         true
     }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use openraft_adapters::{RaftStateMachine, SnapshotStore};
+use openraft_adapters::{PlanTable, RaftStateMachine, SnapshotStore};
 use openraft_client::{Protocol, ReadError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::limit::StateLimit;
@@ -43,6 +44,9 @@ pub(crate) struct Gauges {
     /// The size in bytes, plus one. 0 if it is not known.
     size: AtomicU64,
     changed: Notify,
+    plan: Mutex<PlanTable>,
+    /// Is told when `plan` gets its first row.
+    has_plan: Notify,
 }
 
 impl Gauges {
@@ -53,6 +57,27 @@ impl Gauges {
         }
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
+    }
+
+    /// Call this before [`note`](Self::note). A table never loses its last row.
+    pub(crate) fn note_plan(&self, plan: &PlanTable) {
+        if !plan.rows().is_empty()
+            && std::mem::replace(&mut *self.plan.lock(), plan.clone()).rows().is_empty()
+        {
+            self.has_plan.notify_waiters();
+        }
+    }
+
+    pub(crate) fn plan(&self) -> PlanTable {
+        self.plan.lock().clone()
+    }
+
+    /// Waits until the table of the plan has a row.
+    pub(crate) async fn until_plan(&self) {
+        let has_plan = self.has_plan.notified();
+        if self.plan().rows().is_empty() {
+            has_plan.await;
+        }
     }
 
     pub(crate) fn size(&self) -> Option<u64> {

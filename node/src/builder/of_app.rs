@@ -41,6 +41,7 @@ use crate::error::StartError;
 use crate::http::clients;
 #[cfg(feature = "routes")]
 use crate::http::routes::Make;
+use crate::plan::{GroupPlan, Planning};
 #[cfg(feature = "routes")]
 use crate::raft_node::RaftNode;
 
@@ -140,6 +141,23 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
+    /// Lets the library create the groups of `plan`, spread their replicas and leaders over the nodes, and make the
+    /// replicas of a dead node again elsewhere. Give all nodes the same plan; the first one that a cluster gets stays.
+    /// `docs/groups.md` explains it.
+    ///
+    /// Five nodes then vote in the group 0, and the others learn.
+    pub fn plan(mut self, plan: GroupPlan) -> Self {
+        self.settings.plan.wish = Some(plan);
+        self.spread_leaders()
+    }
+
+    /// Names what this node may fail together with, such as its rack or its data centre. The [plan](Self::plan)
+    /// spreads each group over as many zones as it can. A node without a zone is one of its own.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.settings.plan.zone = Some(zone.into());
+        self
+    }
+
     /// Runs `job` whenever this node leads a group, once in each term: for work that one node must do, such as
     /// ending locks whose time is over. It begins when the state has all that earlier leaders committed. Its future
     /// is dropped when the term ends, before the next one begins. Each call adds a job.
@@ -235,6 +253,19 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
+    /// `None` if the node can have no other groups.
+    fn planning(&self) -> Result<Option<Arc<Planning>>, StartError> {
+        let settings = &self.settings.plan;
+        settings.check().map_err(StartError::Incomplete)?;
+        if self.network.is_none()
+            && !matches!(&self.machine.place, Storage::Store(Store { groups: None, .. }))
+        {
+            return Ok(Some(Planning::new(self.machine.states.clone(), settings.clone())));
+        }
+        let reason = "a plan needs a store for groups, and the library's own network";
+        settings.wish.map_or(Ok(None), |_| Err(StartError::Incomplete(reason.to_owned())))
+    }
+
     /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
     /// leader when the other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
     ///
@@ -249,6 +280,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         }
         self.settings.states = Some(Sizes::of(states.clone(), settings.limit.clone()));
         let app_version = self.settings.app_version.clone();
+        let planning = self.planning()?;
+        self.settings.planning = planning.clone();
         if self.settings.env.is_none() {
             super::check::runtime()?;
         }
@@ -280,9 +313,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let state_machine = kind.machine(&context, 0, state, snapshots);
             let groups =
                 groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
-            let jobs = (!jobs.is_empty()).then_some(Jobs { jobs, states, app_version, env });
-            let on_start =
-                jobs.map(|jobs| Arc::new(move |group, raft: &_| jobs.watch(group, raft)) as OnStart<_>);
+            let jobs = (!jobs.is_empty()).then_some(Jobs { jobs, states, app_version, env, planning });
+            let on_start = jobs
+                .map(|jobs| Arc::new(move |group, id, raft: &_| jobs.watch(group, id, raft)) as OnStart<_>);
             Ok(OfParts { identity, log, state_machine, groups, on_start, disk, dir })
         });
         Ok(Node::of(node.await?, state, states))

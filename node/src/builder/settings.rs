@@ -16,6 +16,7 @@ use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
 use crate::observe::report::Details;
+use crate::plan::{PlanSettings, Planning};
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;
@@ -46,6 +47,8 @@ pub(super) struct Settings {
     pub(super) details: Details,
     pub(super) app_version: Arc<AppVersion>,
     pub(super) states: Option<Arc<dyn StateSizes>>,
+    pub(super) plan: PlanSettings,
+    pub(super) planning: Option<Arc<Planning>>,
     pub(super) probes: ProbePaths,
     pub(super) trusted_origins: Vec<String>,
 }
@@ -76,6 +79,8 @@ impl Settings {
             details: Arc::new(Map::new),
             app_version: Arc::default(),
             states: None,
+            plan: PlanSettings::default(),
+            planning: None,
             probes: ProbePaths::default(),
             trusted_origins: Vec::new(),
         }

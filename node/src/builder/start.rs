@@ -22,6 +22,7 @@ use super::starting::{Running, Starting};
 use crate::app_version::Doorman;
 use crate::arrival::versions::Versions;
 use crate::erased::bootstrap::Bootstrap;
+use crate::erased::raft::AnyRaft;
 use crate::error::StartError;
 use crate::host::Phase;
 use crate::host::replica::Replica;
@@ -71,7 +72,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         network: network.peers.clone(),
     });
     let running = Running {
-        jobs: on_start.map(|on_start| on_start(0, &raft)),
+        jobs: on_start.map(|on_start| on_start(0, None, &raft)),
         raft: Arc::new(raft),
         groups: groups.map(|groups| Arc::new(groups) as _),
         bootstrap: bootstrap.clone(),
@@ -159,6 +160,10 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.budget = SharedBudget::new(parts.config.memory_budget_bytes);
     parts.probe = Some((network.strict.clone(), |node| node.addr.clone()));
     parts.version = Arc::new(move || versions.for_groups());
+    if let Some(planning) = starting.settings.planning.clone() {
+        let own = AnyRaft::metrics_reader(raft);
+        parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
+    }
     let metrics = raft.metrics();
     parts.members = Arc::new(move || {
         let metrics = metrics.borrow();

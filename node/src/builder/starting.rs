@@ -187,6 +187,7 @@ impl Starting {
             disk,
             app_version: self.settings.app_version.clone(),
             states: self.settings.states.clone(),
+            planning: self.settings.planning.clone(),
             forwarder,
             dials: self.dials.clone(),
             gate: self.gate.clone(),
@@ -204,6 +205,7 @@ impl Starting {
         if network.is_http {
             node.start_dialling();
         }
+        node.start_planning();
         node
     }
 

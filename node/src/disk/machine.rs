@@ -137,6 +137,7 @@ impl<A: DiskApp> DiskMachine<A> {
         });
         let (ledger, results, time, hash, size) = applying.await?;
         self.unsynced = Unsynced { time: self.unsynced.time + time, bytes: self.unsynced.bytes + weight };
+        self.state.gauges.note_plan(ledger.sessions.plan());
         (self.ledger, self.hash) = (Some(ledger), hash);
         self.state.gauges.note(end, size);
         Ok(results)
@@ -179,6 +180,7 @@ impl<A: DiskApp> DiskMachine<A> {
             })
             .await;
         let had_one = self.state.replace(opened);
+        self.state.gauges.note_plan(sessions.plan());
         self.ledger = Some(Ledger { position: stored.position.clone(), sessions });
         self.unsynced = Unsynced::default();
         self.state.gauges.note(stored.position.applied.next_index(), size);
@@ -226,6 +228,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     fn keeps_sessions(&self) -> bool {
+        true
+    }
+
+    fn keeps_plan(&self) -> bool {
         true
     }
 

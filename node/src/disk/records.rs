@@ -5,10 +5,11 @@
 //! | `h` | the [`Head`], which every batch writes |
 //! | `m` | the membership in force at the last applied entry |
 //! | `s`, and the id of a session in 16 bytes | the session |
+//! | `p`, the kind of a row of the plan, and its number in 8 bytes | the row |
 //!
 //! A value is in postcard. A byte for the format comes before it, and the CRC-32 of key and value after it.
 
-use openraft_adapters::{ClientSessions, RaftTypeConfig, codec};
+use openraft_adapters::{ClientSessions, PlanKey, RaftTypeConfig, codec};
 use openraft_engine::{BasicNode, LogId, SnapshotMeta, StoredMembership};
 use openraft_storage_sled::StateOwner;
 use serde::de::DeserializeOwned;
@@ -20,6 +21,7 @@ const FORMAT: u8 = 1;
 const HEAD: &[u8] = b"h";
 const MEMBERSHIP: &[u8] = b"m";
 const SESSION: u8 = b's';
+const PLAN: u8 = b'p';
 
 /// A key, and its value or `None` for a deletion.
 pub(crate) type Record = (Vec<u8>, Option<Vec<u8>>);
@@ -33,7 +35,8 @@ pub(crate) struct Position {
     pub(crate) membership: StoredMembership<u64, BasicNode>,
 }
 
-/// It also describes the other records, so that a missing or old one is noticed.
+/// It also describes the other records, so that a missing or old one is noticed. If there is a plan, the number of
+/// its rows follows.
 #[derive(Serialize, Deserialize)]
 struct Head {
     owner: StateOwner,
@@ -63,7 +66,14 @@ impl Position {
             sessions: sessions.len() as u64,
             session_time_ms: sessions.time_ms(),
         };
-        let mut records = vec![(HEAD.to_vec(), Some(codec::encode_value(&head)))];
+        let head = match sessions.plan().rows().len() {
+            0 => codec::encode_value(&head),
+            rows => codec::encode_value(&(head, rows)),
+        };
+        let mut records = vec![(HEAD.to_vec(), Some(head))];
+        let of_plan =
+            |((kind, number), row): (PlanKey, _)| ([&[PLAN, kind], &number.to_be_bytes()[..]].concat(), row);
+        records.extend(sessions.take_plan_rows().into_iter().map(of_plan));
         records.extend(
             with_membership.then(|| (MEMBERSHIP.to_vec(), Some(codec::encode_value(&self.membership)))),
         );
@@ -84,6 +94,7 @@ pub(crate) struct Stored {
     pub(crate) position: Position,
     session_time_ms: u64,
     sessions: Vec<Vec<u8>>,
+    plan: Vec<Vec<u8>>,
 }
 
 impl Stored {
@@ -94,17 +105,24 @@ impl Stored {
         }
         let (mut head, mut membership, mut sessions) =
             (None::<Head>, None::<StoredMembership<_, _>>, Vec::new());
+        let (mut plan, mut plan_rows) = (Vec::new(), 0);
         for (key, value) in &records {
             let content = unseal(key, value)?;
             match &key[..] {
-                HEAD => head = Some(decode(content)?),
+                HEAD => {
+                    let (known, rows) = decode(content).map(|head| (head, 0)).or_else(|_| decode(content))?;
+                    (head, plan_rows) = (Some(known), rows);
+                }
+                [PLAN, ..] => plan.push(content.to_vec()),
                 MEMBERSHIP => membership = Some(decode(content)?),
                 [SESSION, ..] => sessions.push(content.to_vec()),
                 _ => return Err(of_newer_release()),
             }
         }
         let fit = |(head, membership): &(Head, StoredMembership<_, _>)| {
-            head.membership == membership.log_id && head.sessions == sessions.len() as u64
+            head.membership == membership.log_id
+                && head.sessions == sessions.len() as u64
+                && plan_rows == plan.len()
         };
         let Some((Head { owner, applied, session_time_ms, .. }, membership)) =
             head.zip(membership).filter(fit)
@@ -113,7 +131,7 @@ impl Stored {
                 "the library's records do not fit together; DiskApp::apply must store and delete all that it is given",
             ));
         };
-        Ok(Some(Self { position: Position { owner, applied, membership }, session_time_ms, sessions }))
+        Ok(Some(Self { position: Position { owner, applied, membership }, session_time_ms, sessions, plan }))
     }
 
     pub(crate) fn sessions<C>(&self) -> Result<ClientSessions<C>, StateError>
@@ -123,6 +141,7 @@ impl Stored {
         let mut sessions = ClientSessions::new();
         let rows = self.sessions.iter().map(Vec::as_slice);
         sessions.read_rows(self.session_time_ms, rows).map_err(StateError::damaged)?;
+        sessions.read_plan_rows(self.plan.iter().map(Vec::as_slice)).map_err(StateError::damaged)?;
         Ok(sessions)
     }
 }
@@ -152,7 +171,7 @@ fn of_newer_release() -> StateError {
 
 #[cfg(test)]
 mod tests {
-    use openraft_adapters::{ClientSession, Entry, EntryPayload};
+    use openraft_adapters::{ClientSession, Entry, EntryPayload, PlanEdit};
     use openraft_engine::StoreId;
 
     use super::*;
@@ -165,6 +184,8 @@ mod tests {
         let opened =
             Entry::new(applied, EntryPayload::Blank).in_session(ClientSession { client_id: 7, sequence: 0 });
         sessions.apply(&opened, |_| ());
+        let edit = sessions.plan().edit((2, 5), Some(vec![1, 2]));
+        sessions.apply(&Entry::changing_plan(applied, PlanEdit::encode(&[edit]).into()), |_| ());
         let owner = StateOwner { group: 3, store_id: StoreId(5) };
         let position = Position { owner, applied: Some(applied), membership: StoredMembership::default() };
         let records = position.records(&mut sessions, true).into_iter();
@@ -176,7 +197,11 @@ mod tests {
         let (position, mut records) = sample();
         records.reverse();
         let stored = Stored::decode(records).unwrap().unwrap();
-        assert_eq!((stored.sessions::<AnyTypes>().unwrap().len(), stored.position), (1, position));
+        let sessions = stored.sessions::<AnyTypes>().unwrap();
+        assert_eq!(
+            (sessions.len(), sessions.plan().generation((2, 5)), stored.position),
+            (1, Some(9), position)
+        );
     }
 
     #[test]

@@ -7,10 +7,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_core::Fatal;
-use openraft_engine::ClusterId;
-#[cfg(feature = "sled")]
-use openraft_multi::GroupError;
-use openraft_multi::{GroupReplica, GroupStatus, MultiRaft, Standing};
+use openraft_engine::{BasicNode, ClusterId, StoreId};
+use openraft_multi::{GroupError, GroupReplica, GroupStatus, MultiRaft, Standing};
 use tokio::sync::watch;
 
 use super::raft::AnyRaft;
@@ -29,6 +27,7 @@ pub(crate) enum AnyGroupStatus {
 pub(crate) struct AnyGroupReplica {
     pub(crate) raft: Arc<dyn AnyRaft>,
     pub(crate) group_id: Option<ClusterId>,
+    pub(crate) named_group: Option<ClusterId>,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) waiting: watch::Receiver<String>,
     pub(crate) failure: Option<Fatal>,
@@ -37,8 +36,8 @@ pub(crate) struct AnyGroupReplica {
 impl AnyGroupReplica {
     fn of<C: NodeTypeConfig>(replica: GroupReplica<C>) -> Self {
         let failure = replica.failure();
-        let GroupReplica { raft, group_id, standing, waiting, .. } = replica;
-        Self { raft: Arc::new(raft), group_id, standing, waiting, failure }
+        let GroupReplica { raft, group_id, named_group, standing, waiting, .. } = replica;
+        Self { raft: Arc::new(raft), group_id, named_group, standing, waiting, failure }
     }
 }
 
@@ -49,6 +48,16 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)>;
     fn revision(&self) -> u64;
     async fn tell_address(&self);
+    async fn create_assigned(
+        &self,
+        group: u64,
+        id: ClusterId,
+        store: StoreId,
+        members: Vec<BasicNode>,
+    ) -> Result<(), GroupError>;
+    async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
+    async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
+    async fn drop_if_removed(&self, group: u64);
     #[cfg(feature = "sled")]
     async fn discard(&self, copy: ReplicaCopy) -> Result<PathBuf, GroupError>;
     async fn shutdown(&self);
@@ -75,6 +84,28 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     async fn tell_address(&self) {
         MultiRaft::tell_address(self).await;
+    }
+
+    async fn create_assigned(
+        &self,
+        group: u64,
+        id: ClusterId,
+        store: StoreId,
+        members: Vec<BasicNode>,
+    ) -> Result<(), GroupError> {
+        MultiRaft::create_assigned(self, group, id, store, members).await
+    }
+
+    async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
+        MultiRaft::drop_abandoned(self, group, id).await
+    }
+
+    async fn drop_empty(&self, group: u64) -> Result<(), GroupError> {
+        MultiRaft::drop_empty(self, group).await
+    }
+
+    async fn drop_if_removed(&self, group: u64) {
+        MultiRaft::drop_if_removed(self, group).await;
     }
 
     #[cfg(feature = "sled")]

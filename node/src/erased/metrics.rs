@@ -85,6 +85,12 @@ impl Metrics {
         self.current_leader == Some(self.id)
     }
 
+    /// Whether the replica has failed, or its store has lost something. [`Misfit::OtherStore`] does not count: one
+    /// message from the leader of a twin causes that.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.fatal.is_some() || self.misfit.is_some_and(|misfit| misfit != Misfit::OtherStore)
+    }
+
     /// Whether another node is known to lead.
     pub(crate) fn follows(&self) -> bool {
         self.current_leader.is_some() && !self.leads()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use openraft_adapters::{ClientSession, Snapshot, SnapshotSource, StorageError};
+use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
     Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotFailure, WriteError, WriteTimes,
@@ -67,6 +67,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply.
     async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome;
     async fn open_client_session(&self, client_id: u128, within: Duration) -> Outcome;
+    async fn change_plan(&self, edits: &[PlanEdit], within: Duration) -> Result<LogId<u64>, Outcome>;
     async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogId<u64>, CallError<TooManyReads>>;
 
     async fn change_membership(
@@ -195,6 +196,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::open_client_session(self, client_id, within)
             .await
             .map_or_else(not_written, |log_id| Outcome::done(&log_id))
+    }
+
+    async fn change_plan(&self, edits: &[PlanEdit], within: Duration) -> Result<LogId<u64>, Outcome> {
+        Raft::change_plan(self, edits, within).await.map_err(not_written)
     }
 
     async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogId<u64>, CallError<TooManyReads>> {

@@ -32,6 +32,7 @@ use crate::http::bodies::room::BodyMemory;
 use crate::observe::counters::Counters;
 use crate::observe::report::DiskCounters;
 use crate::order::forward::Forwarder;
+use crate::plan::Planning;
 use crate::token::requirement::{TokenNetwork, TokenRequirement};
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
@@ -58,6 +59,8 @@ pub(crate) struct Host {
     /// `None` if the state machine is the program's own.
     pub(crate) states: Option<Arc<dyn StateSizes>>,
     pub(crate) app_version: Arc<AppVersion>,
+    /// `None` if the state machine is the program's own, or the node can have only its own group.
+    pub(crate) planning: Option<Arc<Planning>>,
     pub(crate) forwarder: Forwarder,
     /// Who could connect to whom.
     pub(crate) dials: Dials,

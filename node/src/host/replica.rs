@@ -30,6 +30,8 @@ pub(crate) struct Replica {
 pub(crate) enum WhichGroup {
     /// The group 0, which every node has. The node ends when this replica is dropped.
     Own(OwnGroup),
+    /// The group 0, for a task that must not keep the node running.
+    Borrowed,
     /// The group with this number.
     Other(u64),
 }
@@ -51,25 +53,34 @@ impl Drop for Replica {
 }
 
 impl Replica {
-    /// The replica of `group` on `host`, if one runs.
+    /// The replica of `group` on `host`, if one runs and the application may use it.
     pub(crate) fn of_group(host: &Arc<Host>, group: u64) -> Option<Self> {
-        let AnyGroupReplica { raft, standing, waiting, .. } = host.groups()?.replica(group)?;
+        let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
+        if host.planning.as_ref().is_some_and(|planning| !planning.lets_serve(group, named_group)) {
+            return None;
+        }
         let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
         Some(Self { host: host.clone(), raft, standing, arrival, of })
+    }
+
+    /// The replica of the group 0 once more. Dropping it does not end the node.
+    pub(crate) fn borrowed(&self) -> Self {
+        let (standing, arrival) = (self.standing.clone(), self.arrival.clone());
+        Self { host: self.host.clone(), raft: self.raft.clone(), standing, arrival, of: WhichGroup::Borrowed }
     }
 
     /// `None` for another group than the group 0.
     pub(crate) fn own(&self) -> Option<&OwnGroup> {
         match &self.of {
             WhichGroup::Own(own) => Some(own),
-            WhichGroup::Other(_) => None,
+            WhichGroup::Borrowed | WhichGroup::Other(_) => None,
         }
     }
 
     /// The number of the group; `None` for the group 0.
     pub(crate) fn group(&self) -> Option<u64> {
         match self.of {
-            WhichGroup::Own(_) => None,
+            WhichGroup::Own(_) | WhichGroup::Borrowed => None,
             WhichGroup::Other(group) => Some(group),
         }
     }

@@ -47,6 +47,9 @@ pub(crate) struct HeldReplica {
     /// The store of each member.
     pub(crate) stores: BTreeMap<u64, StoreId>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// Whether its own log says that a plan has made the group.
+    #[serde(default)]
+    pub(crate) is_planned: bool,
     pub(crate) unfit: Option<Unfit>,
 }
 
@@ -130,7 +133,10 @@ impl Holdings {
 impl Replica {
     pub(crate) fn holdings(&self) -> Holdings {
         let groups = self.host.group_statuses().into_iter();
-        let groups = groups.map(|(group, status)| HeldReplica::of(group, status)).collect();
+        let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
+        let held =
+            |(group, status)| HeldReplica { is_planned: is_planned(group), ..HeldReplica::of(group, status) };
+        let groups = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
         let metrics = self.raft.metrics();
         Holdings {

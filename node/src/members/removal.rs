@@ -79,7 +79,9 @@ impl Replica {
             let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
             loop {
                 let census = self.census(None, CENSUS_WITHIN).await;
-                check_groups(&census, &change)?;
+                let leaving = leaving(&census, &change);
+                self.check_drained(&census, &leaving).map_err(|reason| WriteError::Refused { reason })?;
+                check_groups(&census, &leaving)?;
                 if let Changed::Done(index) =
                     self.change_as_found(&census, change.clone(), check, end).await?
                 {
@@ -143,13 +145,17 @@ impl Replica {
     }
 }
 
-/// Refuses a change that removes a node which a group needs.
-fn check_groups(census: &Census, change: &MembershipChange<u64, BasicNode>) -> Result<(), WriteError> {
+/// The members that `change` removes.
+fn leaving(census: &Census, change: &MembershipChange<u64, BasicNode>) -> BTreeSet<u64> {
     let members: BTreeSet<u64> = census.members.keys().copied().collect();
     let mut staying = members.clone();
     apply(change, &mut staying);
-    let leaving = &members - &staying;
-    let endangered = census.endangered_by(&leaving);
+    &members - &staying
+}
+
+/// Refuses to remove a node which a group needs.
+fn check_groups(census: &Census, leaving: &BTreeSet<u64>) -> Result<(), WriteError> {
+    let endangered = census.endangered_by(leaving);
     if endangered.is_empty() {
         return Ok(());
     }
@@ -158,7 +164,7 @@ fn check_groups(census: &Census, change: &MembershipChange<u64, BasicNode>) -> R
             "without {}, {} would have no majority of voters that answer and are in the cluster. First move those replicas to \
              other nodes, or start the voters that do not answer. To remove it anyway, use --despite-groups \
              (?despite_groups=true)",
-            named("node", &leaving),
+            named("node", leaving),
             named("group", &endangered)
         ),
     })

@@ -38,7 +38,7 @@ pub struct Replacement {
     /// What the node does now.
     pub node: ReplacedNode,
     /// The groups that have removed an old replica of the node. The program must let the node join them
-    /// again.
+    /// again. Those of a plan are not among them: it gives them back by itself.
     pub groups: Vec<u64>,
 }
 
@@ -115,7 +115,12 @@ fn plan(census: &Census, id: u64) -> Result<ReplacementPlan, String> {
 /// The replicas that groups name for the node `id`. If it `takes_part`, only those that it no longer has.
 fn old_replicas(census: &Census, id: u64, takes_part: bool) -> Result<Vec<OldReplica>, String> {
     let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
-    for group in census.groups().iter().filter(|group| group.has_member(id)) {
+    // The leaders of planned groups remove void replicas by themselves.
+    for group in census
+        .groups()
+        .iter()
+        .filter(|group| group.has_member(id) && !census.planned.contains_key(&group.number))
+    {
         let store_id = named_store(group, id);
         // The group goes on, so what the node has destroyed was a twin.
         let held = group.replicas.get(&id).filter(|held| held.info.role != "destroyed");

@@ -90,6 +90,7 @@ impl Replica {
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
         status.waiting_for.extend(self.waits_for_snapshots());
         status.waiting_for.extend(waits_for_state(&*self.raft));
+        status.waiting_for.extend(self.waits_for_plan());
         match self.own() {
             Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
             None => status.waiting_for.extend(self.why_cut_off(&metrics)),

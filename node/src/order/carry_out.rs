@@ -77,6 +77,11 @@ pub(crate) async fn carry_out(
             require_token::carry_out(raft, host, required, within).boxed().await
         }
         Order::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
+        Order::ChangePlan(edits) => raft
+            .change_plan(&edits, within)
+            .await
+            .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
+        Order::Hears(store) => Outcome::done(&crate::plan::hears(raft, host, store).boxed().await),
         Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),

@@ -9,6 +9,8 @@ use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
 use openraft_client::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request};
+#[cfg(feature = "routes")]
+use openraft_client::shared::Suspects;
 use openraft_client::shared::values;
 use openraft_engine::ClusterVersion;
 use openraft_network_http::KNOWN_VERSION_HEADER;
@@ -35,6 +37,13 @@ pub(crate) struct Forwarder {
     /// one does not delay the shutdown of the other node.
     regular: Exchange,
     budget: OrderBudget,
+    /// The nodes that have not answered the requests of clients.
+    #[cfg(feature = "routes")]
+    suspects: Arc<Suspects>,
+    /// For those requests. A connection has a limited number of streams: clients must not take those of orders,
+    /// nor long polls those of other clients.
+    #[cfg(feature = "routes")]
+    passed_on: [Exchange; 2],
 }
 
 impl Forwarder {
@@ -46,6 +55,10 @@ impl Forwarder {
             questions: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
             budget,
+            #[cfg(feature = "routes")]
+            suspects: Arc::default(),
+            #[cfg(feature = "routes")]
+            passed_on: [exchange(Connections::Shared), exchange(Connections::Shared)],
         }
     }
 
@@ -111,6 +124,35 @@ impl Forwarder {
             Ok(answer) => not_carried_out(target, &answer),
             Err(error) => Outcome::failed(error.effect(), format!("the leader {target} {error}")),
         }
+    }
+}
+
+#[cfg(feature = "routes")]
+impl Forwarder {
+    /// Whether the node at `target` has lately not answered a request that was passed on.
+    pub(crate) fn suspects(&self, target: &str) -> bool {
+        self.suspects.has(target, self.orders.env().now())
+    }
+
+    /// Passes the request of a client on; see [`Suspects::ask`]. An error has the effect and the reason.
+    pub(crate) async fn pass_on(
+        &self,
+        target: &str,
+        request: Request,
+        body: bytes::Bytes,
+        within: Duration,
+        is_short: bool,
+        is_long_poll: bool,
+    ) -> Result<Answer, (Effect, String)> {
+        let Some(_held) = self.budget.take(body.len()) else {
+            return Err((
+                Effect::Overloaded,
+                "too many requests wait for other nodes: try again after a pause".to_owned(),
+            ));
+        };
+        let exchange = &self.passed_on[usize::from(is_long_poll)];
+        let answer = self.suspects.ask(exchange, target, request.body(body), within, is_short).await;
+        answer.map_err(|error| (error.effect(), format!("{target} {error}")))
     }
 }
 

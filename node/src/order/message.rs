@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
-use openraft_adapters::{ClientSession, SessionError};
+use openraft_adapters::{ClientSession, PlanEdit, SessionError};
 use openraft_client::WriteError;
 use openraft_client::api::Effect;
 use openraft_core::Config;
@@ -85,6 +85,10 @@ pub(crate) enum Order<D = ()> {
     /// A greater version of the application: the one named, or the one that the leader's program knows. Answered
     /// with the version that the cluster has then. Releases 0.1.0 and 0.2.0 refuse it.
     RaiseAppVersion(Option<u16>),
+    /// Edits of the plan. Answered with their entry. Only in clusters of a version with a plan.
+    ChangePlan(Vec<PlanEdit>),
+    /// Asks whether this store answers the member that is asked. Only in clusters with a plan.
+    Hears(Replica<u64>),
 }
 
 /// A proposal of the application's type.
@@ -154,6 +158,8 @@ impl<D> Order<D> {
             Self::IsRemoved(replica) => Order::IsRemoved(replica),
             Self::SetTokenRequired(required) => Order::SetTokenRequired(required),
             Self::RaiseAppVersion(to) => Order::RaiseAppVersion(to),
+            Self::ChangePlan(edits) => Order::ChangePlan(edits),
+            Self::Hears(store) => Order::Hears(store),
         }
     }
 

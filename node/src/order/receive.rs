@@ -94,7 +94,12 @@ async fn check_and_carry_out(
         Ok(order) => {
             if !matches!(
                 order,
-                Order::Write(_) | Order::WriteInSession(..) | Order::OpenSession(_) | Order::IsRemoved(_)
+                Order::Write(_)
+                    | Order::WriteInSession(..)
+                    | Order::OpenSession(_)
+                    | Order::IsRemoved(_)
+                    | Order::ChangePlan(_)
+                    | Order::Hears(_)
             ) {
                 tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
             }

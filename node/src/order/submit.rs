@@ -21,6 +21,8 @@ use crate::parts::NodeTypeConfig;
 
 /// The pause before the next attempt to reach the leader.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
+/// Nearly all orders are answered sooner, so only a few watch who leads.
+const WATCHED_AFTER: Duration = Duration::from_millis(250);
 
 impl Replica {
     /// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
@@ -75,14 +77,17 @@ impl Replica {
             let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
             let mut left = limit;
             loop {
-                let error =
-                    match self.try_order(&mut order, encoded, left).await.and_then(Outcome::into_result) {
-                        Ok(answer) => return Ok(answer),
-                        Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
-                            WriteError::OutcomeUnknown { reason: self.with_the_missing(reason) }
-                        }
-                        Err(error) => error,
-                    };
+                let error = match self
+                    .try_order(&mut order, encoded, left, repeatable)
+                    .await
+                    .and_then(Outcome::into_result)
+                {
+                    Ok(answer) => return Ok(answer),
+                    Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
+                        WriteError::OutcomeUnknown { reason: self.with_the_missing(reason) }
+                    }
+                    Err(error) => error,
+                };
                 attempts.failed(error, repeatable)?;
                 env.sleep(PAUSE.min(end.since(env.now()))).await;
                 left = end.since(env.now());
@@ -98,6 +103,7 @@ impl Replica {
         order: &mut Option<Order<Proposal>>,
         encoded: &[u8],
         within: Duration,
+        is_repeatable: bool,
     ) -> Result<Outcome, WriteError> {
         let metrics = self.raft.metrics();
         if let Some(fatal) = &metrics.fatal {
@@ -125,7 +131,25 @@ impl Replica {
         };
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let address = Address { to, cluster_id, within_ms };
-        Ok(self.host.forwarder.send(target, self.group(), address, encoded).await)
+        Ok(tokio::select! {
+            biased;
+            outcome = self.host.forwarder.send(target, self.group(), address, encoded) => outcome,
+            () = self.is_replaced(to), if is_repeatable => {
+                Outcome::Unknown(format!("the leader {target} gave no answer, and another node leads now"))
+            }
+        })
+    }
+
+    /// Completes when another node than `leader` leads. A paused one would keep an order waiting for seconds more.
+    async fn is_replaced(&self, leader: u64) {
+        self.host.env.sleep(WATCHED_AFTER).await;
+        let replaced =
+            self.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|now| now != leader));
+        if Box::pin(replaced).await.is_err() {
+            std::future::pending().await
+        }
+        // A leader that has handed over answers in a moment.
+        self.host.env.sleep(WATCHED_AFTER).await;
     }
 }
 

@@ -6,6 +6,7 @@
 mod data;
 mod members;
 mod observe;
+mod plan;
 
 use std::any::Any;
 use std::fmt::Display;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use openraft_adapters::{
-    DurableState, EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig, SessionResult,
-    Snapshot, SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle, Tuning, panic_text,
+    ClientSession, DurableState, EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig,
+    SessionResult, Snapshot, SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle,
+    Tuning, panic_text,
 };
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use tokio::sync::oneshot;
@@ -233,6 +234,9 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.check_version(&entries)?;
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
+        if content.in_sessions {
+            check_plan_changes(&entries)?;
+        }
         let replies = match content.in_sessions {
             true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
             false => Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter()),
@@ -343,6 +347,16 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
         Ok(())
     }
+}
+
+/// A log store that was written before there were plans may keep only the fields that it knows.
+fn check_plan_changes<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Result<(), StorageError> {
+    let mut marked = entries.iter().filter(|entry| entry.session.as_deref() == Some(&ClientSession::OF_PLAN));
+    marked.find(|entry| entry.plan_change().is_none()).map_or(Ok(()), |entry| {
+        let cause =
+            "a log store or a network has dropped its change of the plan: keep Entry::plan_change too";
+        Err(StorageError::message(format!("applying entry {}", entry.log_id), cause))
+    })
 }
 
 /// What there is in a batch of entries.

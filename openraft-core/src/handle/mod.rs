@@ -14,9 +14,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft_adapters::{
-    ClientSession, ENTRY_OVERHEAD_BYTES, Env, LogIdOf, RaftLogStorage, RaftNetworkFactory, RaftStateMachine,
-    RaftTypeConfig, ReplicaOf, Snapshot, StorageError, proposal_weight,
+    ClientSession, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage, RaftNetworkFactory,
+    RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StorageError, proposal_weight,
 };
+use openraft_engine::RaftEntry;
 use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
 use openraft_replication::SnapshotProvider as _;
 use tokio::sync::{Mutex, oneshot, watch};
@@ -89,6 +90,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) avoided: Avoided<C::NodeId>,
     /// Whether the state machine keeps client sessions.
     pub(crate) keeps_sessions: bool,
+    pub(crate) keeps_plan: bool,
     /// Limits how many messages from peers may wait for the core.
     pub(crate) peer_messages: Arc<Gate>,
     /// The application's functions that are called when the leadership changes.
@@ -257,6 +259,30 @@ impl<C: RaftTypeConfig> Raft<C> {
         let weight = proposal_weight::<C>(&data);
         let (tx, rx) = oneshot::channel();
         self.propose_in_session(session, Some(data), weight, within, WriteCaller::One(tx))?;
+        self.outcome(rx).await
+    }
+
+    /// Writes an entry with these edits of the [plan](openraft_adapters::ClientSessions::plan), and returns it when
+    /// it is applied here. The plan then shows which edits have taken effect. An edit may be repeated.
+    ///
+    /// # Errors
+    /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps no plan
+    /// or the cluster has a [version](openraft_engine::ClusterVersion::PLAN) that knows none.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the edits may still take effect.
+    pub async fn change_plan(
+        &self,
+        edits: &[PlanEdit],
+        within: Duration,
+    ) -> Result<LogIdOf<C>, WriteError<C>> {
+        if !self.shared.keeps_plan {
+            return Err(WriteError::NoSessions { reason: "the state machine of this node keeps no plan" });
+        }
+        let change = PlanEdit::encode(edits);
+        let weight = Entry::<C>::changing_plan(Default::default(), change.clone().into()).size();
+        let (tx, rx) = oneshot::channel();
+        self.propose(Proposals::OfPlan(change), weight, within, WriteCaller::Opens(tx))?;
         self.outcome(rx).await
     }
 

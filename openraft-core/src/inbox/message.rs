@@ -34,6 +34,8 @@ pub(crate) enum Proposals<C: RaftTypeConfig> {
     InSession(Box<SessionWrite<C>>),
     /// It is proposed only in this term.
     InTerm(Box<(u64, C::D)>),
+    /// Edits of the plan, encoded.
+    OfPlan(Vec<u8>),
 }
 
 /// A write in a client session.
@@ -46,7 +48,7 @@ pub(crate) struct SessionWrite<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Proposals<C> {
     pub(crate) fn len(&self) -> usize {
         match self {
-            Self::One(_) | Self::InSession(_) | Self::InTerm(_) => 1,
+            Self::One(_) | Self::InSession(_) | Self::InTerm(_) | Self::OfPlan(_) => 1,
             Self::Many(all) => all.len(),
         }
     }

@@ -30,7 +30,7 @@ pub(crate) enum WriteCaller<C: RaftTypeConfig> {
     One(oneshot::Sender<WriteAnswer<C, WriteReply<C>>>),
     /// The caller of several writes. Each write has a clone.
     Many(Arc<ManyReplies<C>>),
-    /// The caller opens a client session, and needs no reply of the state machine.
+    /// The caller opens a client session or changes the plan, and needs no reply of the state machine.
     Opens(oneshot::Sender<WriteAnswer<C, LogIdOf<C>>>),
 }
 

@@ -181,6 +181,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             state.on_fault(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
         }
         let keeps_sessions = state_machine.keeps_sessions();
+        let keeps_plan = keeps_sessions && state_machine.keeps_plan();
         let state_machine = StateMachineLane::new(Applier {
             known_app_version: state_machine.known_app_version(),
             machine: state_machine,
@@ -241,6 +242,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             requires_token,
             avoided,
             keeps_sessions,
+            keeps_plan,
             peer_messages: Gate::new(config.max_peer_messages),
             hooks,
             fatal,

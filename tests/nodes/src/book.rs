@@ -26,6 +26,8 @@ pub(crate) struct Book {
     pub(crate) damaged: BTreeSet<u64>,
     /// The node that has an older copy of its whole directory, and cannot know it.
     pub(crate) older: Option<u64>,
+    /// Planned groups may have members whose disks are lost, and remove them before they have a successor.
+    pub(crate) has_void_replicas: bool,
     /// No fault begins.
     pub(crate) is_calm: bool,
     /// No client begins an operation.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::api::Effect;
-use openraft_node::{Client, ClientSession, Consistency, Group, Node, WriteError};
+use openraft_node::{Client, ClientSession, Consistency, Group, Node, SlotMap, WriteError, slot_of};
 use openraft_simulation::history::{Op, Operation, Outcome};
 
 use crate::ask::ask_group;
@@ -65,7 +65,7 @@ impl Drop for Connected {
 struct User {
     scene: Scene,
     id: u64,
-    /// For the group 0. The other groups are reached through a node, as a route of the application does.
+    /// For the group 0 and planned ones. The other groups are reached through a node, as a route of the application does.
     client: Connected,
     sessions: BTreeMap<u64, ClientSession>,
     /// The last value that it has seen, by group and key.
@@ -78,7 +78,9 @@ pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
     let mut user =
         User { scene: scene.clone(), id, client, sessions: BTreeMap::new(), seen: BTreeMap::new() };
     loop {
-        sleep(scene.millis(1, if scene.settings.is_sparse { 3_000 } else { 250 })).await;
+        // The operator of a plan needs the steps of a run.
+        let longest_ms = if scene.settings.planned.is_some() { 1_500 } else { 250 };
+        sleep(scene.millis(1, if scene.settings.is_sparse { 3_000 } else { longest_ms })).await;
         let period = scene.now().as_secs() / PERIOD.as_secs();
         let is_quiet = scene.book().is_quiet;
         let is_busy = |group: &u64| {
@@ -94,6 +96,24 @@ pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
 }
 
 impl User {
+    fn has_client(&self, group: u64) -> bool {
+        group == 0 || self.scene.settings.planned.is_some()
+    }
+
+    /// A client of `group`. Of a planned one, it names the number or a key.
+    fn client(&self, group: u64) -> Client<Ledger> {
+        match self.scene.settings.planned.filter(|_| group > 0 && self.scene.chance.one_in(2)) {
+            Some(planned) => {
+                let is_in_group =
+                    |key: &[u8; 8]| SlotMap::even(planned.groups).group_of(slot_of(key)) == group;
+                self.client
+                    .get()
+                    .key((0..).map(u64::to_le_bytes).find(is_in_group).expect("each group has slots"))
+            }
+            None => self.client.get().group(group),
+        }
+    }
+
     /// A node that runs a replica of `group`, whether it should or not.
     fn node_for(&self, group: u64) -> Option<u64> {
         let (scene, twin) = (&self.scene, self.scene.book().twin);
@@ -148,8 +168,8 @@ impl User {
         let consistency = if by_lease { Consistency::Lease } else { Consistency::Linearizable };
         let Some(id) = self.node_for(group) else { return };
         let at = self.call(Op::Get, group, key, None);
-        let found = match group == 0 && scene.chance.one_in(2) {
-            true => self.client.get().read(key, consistency).await.ok(),
+        let found = match self.has_client(group) && scene.chance.one_in(2) {
+            true => self.client(group).read(key, consistency).await.ok(),
             false => {
                 let read = async move |replica: Group<Ledger>| replica.read(key, consistency).await;
                 ask_group(&scene.cluster, (id, group), read).await.ok()
@@ -167,7 +187,7 @@ impl User {
         let (name, op) = (write.name, if expect.is_some() { Op::Cas } else { Op::Put });
         let at = self.call(op, group, key, Some(&write));
         let fate = match scene.below(3) {
-            0 if group == 0 => Fate::of(&self.client.get().write(write).await),
+            0 if self.has_client(group) => Fate::of(&self.client(group).write(write).await),
             1 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
             _ => self.write_in_session(group, write).await,
         };

@@ -11,6 +11,7 @@
 //!   `stranger` stand between them.
 //! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
 //!   miss the task (`absence`). `tools`: backups and other commands that may run at any time.
+//! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear.
@@ -32,6 +33,7 @@ mod ledger;
 mod machines;
 mod meetings;
 mod operator;
+mod planned;
 mod proxy;
 mod recovery;
 mod run;
@@ -50,4 +52,4 @@ pub use journal::open as open_journal;
 pub use ledger::{Ledger, Write, Written};
 pub use meetings::Meetings;
 use openraft_still_clock as _;
-pub use run::{Outcome, run, run_on_disk};
+pub use run::{Outcome, run, run_on_disk, run_with_plan};

@@ -10,7 +10,7 @@ use crate::scene::{Scene, directory};
 use crate::{absence, twin};
 
 /// More machines would only make a run slower.
-const LAST_NODE: u64 = 9;
+pub(crate) const LAST_NODE: u64 = 9;
 
 /// Adds a node on a new machine. Then moves the replicas of some node, perhaps the new one, and removes that.
 pub(crate) async fn replace_machine(scene: &Scene) {
@@ -41,6 +41,15 @@ pub(crate) async fn replace_machine(scene: &Scene) {
 /// Gives node `id` a new store by `member replace`, and lets it join its groups again. `old_store` is the one
 /// that it had.
 pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
+    give_new_store(scene, id, old_store).await;
+    for group in scene.groups_of(id).into_iter().skip(1) {
+        join(scene, group, id).await;
+    }
+    settle(scene, 0).await;
+}
+
+/// Repeats `member replace` until node `id` takes part with another store than `old_store`.
+pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
     scene.tell(format_args!("node {id} is replaced"));
     scene.count(Event::Replacement, 0);
     let attempt = async || {
@@ -65,10 +74,6 @@ pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
         Err(format!("the answer was {done:?}"))
     };
     scene.until(format!("replacing node {id}"), attempt).await;
-    for group in scene.groups_of(id).into_iter().skip(1) {
-        join(scene, group, id).await;
-    }
-    settle(scene, 0).await;
 }
 
 /// Gives node `id` an empty directory. Now and then, the operator forgets to give it `--join`.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openraft_node_simulation::{Meetings, run, run_on_disk};
+use openraft_node_simulation::{Meetings, run, run_on_disk, run_with_plan};
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
 
@@ -21,6 +21,9 @@ struct Arguments {
     /// The application keeps its state on disk.
     #[arg(long)]
     on_disk: bool,
+    /// The library's plan places the groups. The odd seeds have their states on disk.
+    #[arg(long, conflicts_with = "on_disk")]
+    plan: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -50,8 +53,11 @@ fn main() -> ExitCode {
     let faults = arguments.only.clone().unwrap_or_default();
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
-    let run = if arguments.on_disk { run_on_disk } else { run };
-    let on_disk = if arguments.on_disk { " --on-disk" } else { "" };
+    let (run, kind): (fn(&Options) -> _, _) = match arguments {
+        Arguments { plan: true, .. } => (run_with_plan, " --plan"),
+        Arguments { on_disk: true, .. } => (run_on_disk, " --on-disk"),
+        _ => (run, ""),
+    };
     let run_seed = |seed| {
         let first = run(&options(seed))?;
         if arguments.twice {
@@ -63,7 +69,11 @@ fn main() -> ExitCode {
         seeds::run_all(arguments.seeds.clone(), arguments.threads, arguments.keep_going, &run_seed);
     let mut meetings = Meetings::default();
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
-    let lacking = if arguments.coverage { meetings.lacking(arguments.on_disk) } else { Vec::new() };
+    let lacking = match arguments {
+        Arguments { coverage: false, .. } => Vec::new(),
+        Arguments { plan: true, .. } => meetings.lacking_with_plan(),
+        _ => meetings.lacking(arguments.on_disk),
+    };
     if arguments.coverage {
         print!("{meetings}");
     }
@@ -88,7 +98,7 @@ fn main() -> ExitCode {
             String::new()
         };
         eprintln!(
-            "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} --steps {steps}{on_disk}{only}",
+            "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} --steps {steps}{kind}{only}",
             seed + 1
         );
     }

@@ -39,6 +39,14 @@ pub(crate) enum Event {
     Blackout,
     /// A group serves although its running replicas without damage are no majority.
     DamagedMajority,
+    Drain,
+    /// The plan has made the replicas of a dead node again, and then those of another one.
+    Healing,
+    SecondHealing,
+    LongPartition,
+    RemovalWithoutDrain,
+    /// A disk is lost while the plan creates or moves groups.
+    DiskLostInAMove,
 }
 
 /// Something that lasts.
@@ -120,6 +128,21 @@ const REQUIRED_ON_DISK: &[(Event, During)] = &[
     (Event::Recovery, During::Groups),
 ];
 
+/// The same for those with a plan.
+const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
+    (Event::Drain, During::Anything),
+    (Event::Healing, During::Anything),
+    (Event::SecondHealing, During::Anything),
+    (Event::LongPartition, During::Anything),
+    (Event::RemovalWithoutDrain, During::Anything),
+    (Event::DiskLostInAMove, During::Anything),
+    (Event::Replacement, During::Groups),
+    (Event::Join, During::Outage),
+    (Event::Leave, During::Outage),
+    (Event::PowerFailure, During::Change),
+    (Event::Recovery, During::Groups),
+];
+
 /// How often each event has happened during each condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meetings(BTreeMap<(Event, During), u64>);
@@ -131,9 +154,16 @@ impl Meetings {
 
     /// The required pairs that have not met, in words.
     pub fn lacking(&self, on_disk: bool) -> Vec<String> {
-        let lacking = if on_disk { REQUIRED_ON_DISK } else { REQUIRED }
-            .iter()
-            .filter(|pair| !self.0.contains_key(pair));
+        self.lacking_of(if on_disk { REQUIRED_ON_DISK } else { REQUIRED })
+    }
+
+    /// The same for runs with a plan.
+    pub fn lacking_with_plan(&self) -> Vec<String> {
+        self.lacking_of(REQUIRED_WITH_PLAN)
+    }
+
+    fn lacking_of(&self, required: &[(Event, During)]) -> Vec<String> {
+        let lacking = required.iter().filter(|pair| !self.0.contains_key(pair));
         lacking.map(|(event, during)| format!("{event:?} during {during:?}")).collect()
     }
 }

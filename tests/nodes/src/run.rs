@@ -16,7 +16,9 @@ use rand::{Rng, SeedableRng};
 use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
-use crate::{blackout, clients, faults, groups, operator, recovery, supervisor, tools, verdict, watch};
+use crate::{
+    blackout, clients, faults, groups, operator, planned, recovery, supervisor, tools, verdict, watch,
+};
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -41,7 +43,7 @@ pub struct Outcome {
 /// # Errors
 /// The first violation, with the end of the story that led to it.
 pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, States::InMemory)
+    run_with(options, States::InMemory, false)
 }
 
 /// Like [`run`], with states on disk. With one seed in four, the nodes begin in memory and move there one by one.
@@ -49,17 +51,30 @@ pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
 /// # Errors
 /// Like [`run`].
 pub fn run_on_disk(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, if options.seed % 4 == 3 { States::Moving(Default::default()) } else { States::OnDisk })
+    run_with(
+        options,
+        if options.seed % 4 == 3 { States::Moving(Default::default()) } else { States::OnDisk },
+        false,
+    )
 }
 
-fn run_with(options: &Options, states: States) -> Result<Outcome, Box<Failure>> {
+/// Like [`run`], in a cluster whose plan places the groups. The odd seeds have their states on disk.
+///
+/// # Errors
+/// Like [`run`].
+pub fn run_with_plan(options: &Options) -> Result<Outcome, Box<Failure>> {
+    run_with(options, if options.seed % 2 == 1 { States::OnDisk } else { States::InMemory }, true)
+}
+
+fn run_with(options: &Options, states: States, has_plan: bool) -> Result<Outcome, Box<Failure>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime of one thread").block_on(simulate(options, states))
+    runtime.expect("a runtime of one thread").block_on(simulate(options, states, has_plan))
 }
 
-async fn simulate(options: &Options, states: States) -> Result<Outcome, Box<Failure>> {
+async fn simulate(options: &Options, states: States, has_plan: bool) -> Result<Outcome, Box<Failure>> {
     let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
-    let scene = Scene::new(options.seed, Settings::draw(&mut plan, states));
+    let settings = Settings::draw(&mut plan, states);
+    let scene = Scene::new(options.seed, if has_plan { settings.with_plan(&mut plan) } else { settings });
     scene.tell(format_args!(
         "{} nodes, {} groups, {:?}; {:?}",
         scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps
@@ -108,8 +123,20 @@ async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
 async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut BTreeSet<u64>) {
     let keepers =
         [scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone()))];
+    let has_plan = scene.settings.planned.is_some();
+    let plan_watch = has_plan.then(|| scene.begin(planned::checks::watch(scene.clone())));
     let founding = async {
         faults::heal_lines(scene);
+        if has_plan {
+            // The faults begin while the groups are created.
+            scene.book().groups.extend((1..=scene.settings.groups).map(|group| (group, Default::default())));
+            let has_formed =
+                async |id| crate::ask::ask(&scene.cluster, id, async |node| node.ready().await).await;
+            for id in scene.members() {
+                scene.until("forming the cluster", || has_formed(id)).await;
+            }
+            return;
+        }
         groups::settle(scene, 0).await;
         for _ in 0..scene.settings.groups {
             groups::create(scene, 1, 3).await;
@@ -148,14 +175,20 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
             scene.lasting.lock().push(running);
             made.insert(number);
         }
-        if let Some(next) = next.filter(|_| task.is_none() && options.faults.has(number + 1)) {
-            task = Some(operator::carry_out(scene, number + 1, *next).boxed());
-            made.insert(number + 1);
+        if task.is_none() && options.faults.has(number + 1) {
+            task = match has_plan {
+                true => Some(planned::tasks::carry_out(scene, number + 1).boxed()),
+                false => next.map(|next| operator::carry_out(scene, number + 1, *next).boxed()),
+            };
+            made.extend(task.is_some().then_some(number + 1));
         }
     }
     scene.calm_down();
     if scene.settings.ending == Ending::Recovery {
-        drop((keepers, clients, task));
+        drop((keepers, plan_watch, clients, task));
+        if has_plan {
+            planned::checks::note_holders(scene);
+        }
         let recovering = recovery::recover(scene).map(|done| done.unwrap_or_else(|what| scene.fail(what)));
         return in_time(scene, "the recovery", recovering).await;
     }
@@ -167,6 +200,9 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    if has_plan {
+        in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
+    }
     in_time(scene, "serving", verdict::all_serve(scene)).await;
     in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
     for _ in 0..if scene.settings.ending == Ending::Blackout { BLACKOUTS } else { 0 } {

@@ -97,7 +97,7 @@ pub(crate) fn cluster_in(
             Node::builder(id, directory())
         }
     };
-    Cluster::of_builders(world.clone(), founders, create, move |_, builder| {
+    Cluster::of_builders(world.clone(), founders, create, move |id, builder| {
         let builder = match admits {
             Admits::Anybody => builder,
             Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),
@@ -106,6 +106,9 @@ pub(crate) fn cluster_in(
         let builder = builder
             .serve_clients()
             .config(|config| *config = chance.draw(|rng| settings.config_of_a_start(rng)));
+        if let Some(planned) = settings.planned.filter(|_| matches!(admits, Admits::Anybody)) {
+            return planned.give_to_node(id, builder);
+        }
         if settings.spreads_leaders { builder.spread_leaders() } else { builder }
     })
 }

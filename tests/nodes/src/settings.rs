@@ -13,6 +13,7 @@ use rand::seq::IndexedRandom;
 use crate::access::{Access, Credentials};
 use crate::faults::Fault;
 use crate::operator::Task;
+use crate::planned::Planned;
 use crate::tools::Tool;
 
 /// What may happen at any time.
@@ -63,6 +64,8 @@ pub(crate) struct Settings {
     pub(crate) nodes: u64,
     /// How many groups there are at first, besides the group 0.
     pub(crate) groups: u64,
+    /// If the library places them.
+    pub(crate) planned: Option<Planned>,
     pub(crate) clients: u64,
     /// Clients and faults use up most steps, and keep groups from resting. A sparse run has few of both, and an
     /// operator who does one kind of task again and again, each time while a node is away.
@@ -140,6 +143,7 @@ impl Settings {
             states,
             nodes: nodes[rng.random_range(0..4)],
             groups,
+            planned: None,
             clients: rng.random_range(2..6),
             is_sparse,
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
@@ -158,6 +162,21 @@ impl Settings {
             config,
             steps,
             tasks,
+        }
+    }
+
+    /// The same faults, in a cluster with a plan.
+    pub(crate) fn with_plan(self, rng: &mut SmallRng) -> Self {
+        let planned = Planned::draw(rng);
+        Self {
+            nodes: [3, 4, 5, 5, 6][rng.random_range(0..5)],
+            groups: planned.groups.into(),
+            planned: Some(planned),
+            is_sparse: false,
+            // The end of a blackout is judged by fixed members.
+            ending: if self.ending == Ending::Blackout { Ending::Order } else { self.ending },
+            first_version: ClusterVersion::NEWEST,
+            ..self
         }
     }
 

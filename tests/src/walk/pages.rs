@@ -22,7 +22,8 @@ pub const WALKED: [&str; 10] = [
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 5] = [
+pub const NOT_WALKED: [(&str, &str); 6] = [
+    ("docs/groups.md", "its one block is a fragment; `tests/nodes` runs such clusters"),
     ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
     ("docs/storage-sled.md", "its blocks show a change of modes, and the content of a file"),

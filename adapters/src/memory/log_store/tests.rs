@@ -240,7 +240,7 @@ async fn a_rotten_record_is_reported_with_its_place_also_after_a_crash_and_never
     store.truncate(3, IoFlushed::new(|_| ()));
     store.append(blanks(2, 3..4), IoFlushed::new(|_| ()));
     disk.flush_all();
-    assert_eq!(disk.rotten(), []);
+    assert_eq!(disk.rotten(), [0_u64; 0]);
     assert_eq!(store.reader().read(0..4, u64::MAX).await.unwrap().len(), 4);
 }
 

@@ -42,6 +42,8 @@ pub enum AdminErrorCode {
     ReplyDropped,
     /// The cluster has no client sessions. Nothing was done.
     NoSessions,
+    /// The request names a slot and a group, and the slot belongs to another one. Nothing was done.
+    Moved,
 }
 
 /// The body of every answer of an admin route that is not a success.
@@ -93,14 +95,14 @@ macro_rules! same_codes {
 
 same_codes! {
     UnknownRoute, MethodNotAllowed, Unauthorized, BadQuery, NotProposed, OutcomeUnknown, ChangeRefused,
-    TransferFailed, Stopped, NotReady, Overloaded, Refused, SessionOver, ReplyDropped, NoSessions
+    TransferFailed, Stopped, NotReady, Overloaded, Refused, SessionOver, ReplyDropped, NoSessions, Moved
 }
 
 /// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version, raise-app-version and snapshot, POST and DELETE require-token",
+        "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, plan, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version, raise-app-version and snapshot, POST and DELETE require-token and members/ID/drain",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()

@@ -18,6 +18,7 @@ use crate::observe::group_info::GroupInfo;
 use crate::observe::metrics::PROMETHEUS;
 use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
 use crate::observe::status::members;
+use crate::plan::status::PlanStatus;
 
 pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
     let mut status = weak.node()?.status();
@@ -36,6 +37,10 @@ pub(super) async fn list(State(weak): State<WeakNode>) -> Result<Json<Vec<Member
 
 pub(super) async fn groups(State(weak): State<WeakNode>) -> Result<Json<Vec<GroupInfo>>, AdminError> {
     Ok(Json(weak.node()?.group_list()))
+}
+
+pub(super) async fn plan(State(weak): State<WeakNode>) -> Result<Json<Option<PlanStatus>>, AdminError> {
+    Ok(Json(weak.node()?.plan_status()))
 }
 
 /// The status of every node.

@@ -23,6 +23,7 @@ use crate::host::replica::Replica;
 use crate::members::removal::Removal;
 use crate::members::replacement::Replacement;
 use crate::order::message::{Order, VoterCheck};
+use crate::plan::drain::Drain;
 
 impl Replica {
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
@@ -81,6 +82,26 @@ pub(super) async fn replace(
     let node = weak.node()?;
     let replaced = node.replace_member(id, address.as_deref()).await;
     replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+}
+
+/// Moves all replicas away from a node, takes that back, or only shows the progress.
+pub(super) async fn drain(
+    State(weak): State<WeakNode>,
+    method: Method,
+    id: Id,
+    uri: Uri,
+) -> Result<Json<Drain>, AdminError> {
+    let id = id_of(id)?;
+    check_no_query(&uri)?;
+    let node = weak.node()?;
+    let drains = (!method.is_safe()).then_some(method == Method::POST);
+    let progress = node.set_draining(id, drains).await;
+    progress.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+}
+
+fn check_no_query(uri: &Uri) -> Result<(), AdminError> {
+    let refusal = || AdminError::new(AdminErrorCode::BadQuery, "there is no query: DELETE takes it back");
+    uri.query().map_or(Ok(()), |_| Err(refusal()))
 }
 
 /// Drops this node's replica of a group.
@@ -175,12 +196,7 @@ pub(super) async fn require_token(
     method: Method,
     uri: Uri,
 ) -> Result<Json<TokenAnswer>, AdminError> {
-    if uri.query().is_some() {
-        return Err(AdminError::new(
-            AdminErrorCode::BadQuery,
-            "there is no query: DELETE takes it back".to_owned(),
-        ));
-    }
+    check_no_query(&uri)?;
     let (node, required) = (weak.node()?, method == Method::POST);
     match node.set_token_required(required).await {
         Ok(()) => Ok(Json(TokenAnswer { required })),

@@ -1,6 +1,7 @@
 //! `Census`: the groups of a cluster, put together from what all members that answer say of their replicas.
 //!
-//! No node knows all groups. A group of which only silent nodes have a replica is not in the census.
+//! No node knows all groups. A group of which only silent nodes have a replica is not in the census, unless the
+//! plan has it.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -28,6 +29,8 @@ pub(crate) struct Census {
     /// The store and the address of each member.
     pub(crate) members: BTreeMap<u64, (StoreId, String)>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// The groups of the plan, each with the members that it names. They exist even if none of those answers.
+    pub(crate) planned: BTreeMap<u64, Vec<u64>>,
     /// By the id of the node.
     pub(crate) answers: BTreeMap<u64, Holdings>,
 }
@@ -120,12 +123,31 @@ impl Census {
             let loses_all = !copies.is_empty() && copies.iter().all(|(id, _)| leaving.contains(id));
             loses_all || (leaving.iter().any(|id| group.has_voter(*id)) && !group.has_majority(stays))
         };
-        self.groups().into_iter().filter(endangered).map(|group| group.number).collect()
+        let groups = self.groups();
+        let unseen =
+            self.unseen(&groups).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
+        groups
+            .iter()
+            .filter(|group| endangered(group))
+            .map(|group| group.number)
+            .chain(unseen.map(|(group, _)| group))
+            .collect()
+    }
+
+    /// The planned groups of which no node that answers has data.
+    fn unseen(&self, groups: &[FoundGroup<'_>]) -> impl Iterator<Item = (u64, &Vec<u64>)> {
+        let seen = groups.iter().filter(|group| group.replicas.values().any(|held| held.has_data()));
+        let seen: BTreeSet<u64> = seen.map(|group| group.number).collect();
+        self.planned
+            .iter()
+            .map(|(group, holders)| (*group, holders))
+            .filter(move |(group, _)| !seen.contains(group))
     }
 
     /// Why a backup of the group 0 would not be one of the cluster.
     fn why_no_backup(&self) -> Option<String> {
-        let groups: BTreeSet<u64> = self.groups().iter().map(|group| group.number).collect();
+        let groups: BTreeSet<u64> =
+            self.groups().iter().map(|group| group.number).chain(self.planned.keys().copied()).collect();
         (!groups.is_empty()).then(|| {
             format!(
                 "the cluster has {}, and a backup would have only the group 0. To save all groups, stop the nodes and copy their \
@@ -139,7 +161,10 @@ impl Census {
         let groups = self.groups();
         let has_data = |group: &&FoundGroup<'_>| group.replicas.values().any(|held| held.has_data());
         let leaderless = groups.iter().filter(has_data).filter(|group| group.leader().is_none());
-        let leaderless: BTreeSet<u64> = leaderless.map(|group| group.number).collect();
+        let listed: BTreeSet<u64> = groups.iter().map(|group| group.number).collect();
+        let unlisted = self.planned.keys().filter(|group| !listed.contains(group));
+        let unseen = self.unseen(&groups).map(|(group, _)| group);
+        let leaderless: BTreeSet<u64> = leaderless.map(|group| group.number).chain(unseen).collect();
         let misfits = self.answers.iter().flat_map(|(id, holdings)| {
             let unfit = |held: &HeldReplica| Some((held.info.group, held.unfit?, held.info.voters == [*id]));
             advice_for_groups(*id, holdings.groups.iter().filter_map(unfit))
@@ -149,7 +174,7 @@ impl Census {
         });
         GroupsHealth {
             undialled: undialled.collect(),
-            groups: groups.len(),
+            groups: groups.len() + unlisted.count(),
             leaderless: leaderless.into_iter().collect(),
             misfits: misfits.collect(),
             silent: self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect(),
@@ -245,6 +270,7 @@ impl Replica {
             membership: metrics.membership.log_id,
             members: members.collect(),
             voter_sets: membership.voters().to_vec(),
+            planned: self.planned_groups(),
             answers: BTreeMap::new(),
         }
     }

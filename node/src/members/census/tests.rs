@@ -13,6 +13,7 @@ pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
         membership: None,
         members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
         voter_sets: vec![(1..=count).collect()],
+        planned: BTreeMap::new(),
         answers: answering.iter().map(answer).collect(),
     }
 }
@@ -40,6 +41,7 @@ impl Census {
                 store_id: Some(store(*id)),
                 stores: voters.iter().map(|id| (*id, store(*id))).collect(),
                 voter_sets: vec![voters.iter().copied().collect()],
+                is_planned: false,
                 unfit: None,
             });
         }

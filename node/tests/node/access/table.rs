@@ -22,6 +22,7 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("GET /node/v1/status", Some(Monitor)),
     ("GET /node/v1/members", Some(Monitor)),
     ("GET /node/v1/groups", Some(Monitor)),
+    ("GET /node/v1/plan", Some(Monitor)),
     ("GET /node/v1/cluster", Some(Monitor)),
     ("GET /node/v1/cluster/groups", Some(Monitor)),
     ("GET /node/v1/metrics", Some(Monitor)),
@@ -30,11 +31,15 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("POST /node/v1/app/write", Some(Client)),
     ("POST /node/v1/app/read", Some(Client)),
     ("POST /node/v1/app/applied", Some(Client)),
+    ("POST /node/v1/app/slots", Some(Client)),
     ("GET /node/v1/backup", Some(Operator)),
     ("PUT /node/v1/members/{id}", Some(Operator)),
     ("DELETE /node/v1/members/{id}", Some(Operator)),
     ("POST /node/v1/members/{id}/promote", Some(Operator)),
     ("POST /node/v1/members/{id}/replace", Some(Operator)),
+    ("GET /node/v1/members/{id}/drain", Some(Monitor)),
+    ("POST /node/v1/members/{id}/drain", Some(Operator)),
+    ("DELETE /node/v1/members/{id}/drain", Some(Operator)),
     ("POST /node/v1/groups/{group}/discard", Some(Operator)),
     ("POST /node/v1/transfer-leader", Some(Operator)),
     ("POST /node/v1/raise-version", Some(Operator)),
@@ -230,7 +235,7 @@ async fn the_table_has_every_route_of_the_library() {
     let admin = format!("{:?}", node.raft_node().admin_routes());
     let admin = admin.split_once("fallback_router").unwrap().0;
     let mut paths: BTreeSet<_> = paths_after(admin, ": \"").map(|path| format!("/node/v1{path}")).collect();
-    let clients = include_str!("../../../src/http/clients.rs");
+    let clients = include_str!("../../../src/http/clients/mod.rs");
     paths.extend(paths_after(clients, ".route(\"").map(|path| format!("/node/v1/app{path}")));
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let library = sources(&root.join("src")) + &sources(&root.join("../network-http/src"));

@@ -3,6 +3,8 @@
 mod lost_states;
 mod older_programs;
 mod on_disk;
+mod plans;
+mod recovered_plans;
 mod services;
 mod tools;
 

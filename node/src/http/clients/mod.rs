@@ -1,23 +1,27 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
 //! other side, and `docs/clients.md` describes them for other languages.
 
+mod routing;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use openraft_adapters::ClientSession;
-use openraft_client::api::{LEADER_HEADER, POSTCARD};
+use openraft_client::api::{GROUP_HEADER, LEADER_HEADER, POSTCARD};
+use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Protocol, ReadError, WriteError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::routing::{Forwarded, Named};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use super::deadline;
@@ -121,36 +125,77 @@ fn no_replica(group: u64) -> AdminError {
     AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of the group {group}"))
 }
 
-/// The replica that a request names. The first value keeps the node alive.
-fn replica(weak: &WeakNode, group: Option<u64>) -> Result<(Arc<Replica>, Arc<Replica>), AdminError> {
-    let node = weak.node()?;
-    let replica = match group.filter(|group| *group != 0) {
-        Some(group) => Arc::new(Replica::of_group(&node.host, group).ok_or_else(|| no_replica(group))?),
-        None => node.clone(),
-    };
-    Ok((node, replica))
+/// Where the group of a request is.
+enum Place<'a> {
+    /// The first value keeps the node alive, and the second is its replica.
+    Here(Arc<Replica>, Arc<Replica>),
+    Elsewhere(Forwarded<'a>, Vec<String>),
+}
+
+impl<'a> Place<'a> {
+    fn of(weak: &WeakNode, named: &Named, uri: &'a Uri, headers: &'a HeaderMap) -> Result<Self, AdminError> {
+        let node = weak.node()?;
+        routing::check_cluster(&node, headers)?;
+        let group = named.group(&node)?;
+        if group == 0 {
+            return Ok(Self::Here(node.clone(), node));
+        }
+        let takes_part = |replica: &Replica| {
+            let metrics = replica.raft.metrics();
+            !metrics.is_broken() && !metrics.removed && replica.raft.state_loss().is_none()
+        };
+        let replica = match Replica::of_group(&node.host, group) {
+            Some(replica) if takes_part(&replica) => return Ok(Self::Here(node, Arc::new(replica))),
+            other => other,
+        };
+        let forwarded = Forwarded { node, group, uri, headers };
+        match (forwarded.targets(), replica) {
+            (Ok(targets), _) => Ok(Self::Elsewhere(forwarded, targets)),
+            // It says why it does not serve.
+            (Err(_), Some(replica)) => Ok(Self::Here(forwarded.node, Arc::new(replica))),
+            (Err(error), None) => Err(error),
+        }
+    }
+}
+
+/// Passes a request on, with its body. In a box, so that the futures of all other requests do not grow.
+fn pass_on<'a>(
+    forwarded: Forwarded<'a>,
+    targets: Vec<String>,
+    body: Body,
+    sent: Sent,
+    limit_ms: u64,
+) -> futures::future::BoxFuture<'a, Result<Response, AdminError>> {
+    Box::pin(
+        async move { forwarded.send(targets, whole(&forwarded.node, body).await?, sent, limit_ms).await },
+    )
 }
 
 /// Decodes the query string. `usage` says what it may have besides the group.
-fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
-    Query::try_from_uri(uri).map(|Query(query)| query).map_err(|_| not_understood(uri, usage))
+fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<(Named, T), AdminError> {
+    let split = Named::split(uri.query().unwrap_or_default());
+    let decoded = split.and_then(|(named, rest)| Some((named, serde_urlencoded::from_str(&rest).ok()?)));
+    decoded.ok_or_else(|| not_understood(uri, usage))
 }
 
 fn not_understood(uri: &Uri, usage: &str) -> AdminError {
     let query = uri.query().unwrap_or_default();
-    let message = format!("the query `{query}` is not understood; use {usage}; group=N names a group");
+    let message = format!(
+        "the query `{query}` is not understood; use {usage}; group=N, key=KEY or slot=N names a group"
+    );
     AdminError::new(AdminErrorCode::BadQuery, message)
 }
 
 type Serving = State<(WeakNode, Arc<dyn ServedApp>)>;
 
-/// `/session`, `/write`, `/read` and `/applied`. They do not keep the node alive.
+/// `/session`, `/write`, `/read`, `/applied` and `/slots`. They do not keep the node alive.
 pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
     Router::new()
         .route("/session", post(open_session))
         .route("/write", post(write))
         .route("/read", post(read))
         .route("/applied", post(applied))
+        .route("/slots", post(slots))
         .with_state((WeakNode::of(node), app))
 }
 
@@ -196,6 +241,9 @@ impl Encoding {
         if let Some(leader) = node.leader_elsewhere().and_then(|leader| leader.parse().ok()) {
             answer.headers_mut().insert(LEADER_HEADER, leader);
         }
+        if let Some(group) = node.group() {
+            answer.headers_mut().insert(GROUP_HEADER, group.into());
+        }
         answer
     }
 }
@@ -214,17 +262,23 @@ struct SessionAnswer {
 
 /// The query string of `/session`.
 #[derive(Debug, Deserialize)]
-struct SessionQuery {
-    group: Option<u64>,
-}
+struct SessionQuery {}
 
 async fn open_session(
     State((weak, _)): Serving,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
-    let SessionQuery { group } = query(&uri, "none for the group 0")?;
-    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
+    // It may be repeated like a read: a session that nobody uses expires.
+    let (named, SessionQuery {}) = query(&uri, "none for the group 0")?;
+    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
+        Place::Here(alive, replica) => (alive, replica),
+        Place::Elsewhere(forwarded, targets) => {
+            let limit_ms = forwarded.node.host.config.write_timeout_ms;
+            return pass_on(forwarded, targets, Body::empty(), Sent::Read, limit_ms).await;
+        }
+    };
+    let form = Encoding::of(&headers);
     let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
     let encoded = form.encode(&SessionAnswer { session: format!("{:032x}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
@@ -236,22 +290,21 @@ async fn open_session(
 struct WriteQuery {
     session: Option<String>,
     number: Option<u64>,
-    group: Option<u64>,
 }
 
 /// The group in the query of a write, and its session with the number of the write in it, if there is one.
-fn session(uri: &Uri) -> Result<(Option<u64>, Option<ClientSession>), AdminError> {
+fn session(uri: &Uri) -> Result<(Named, Option<ClientSession>), AdminError> {
     let usage = "?session=SESSION&number=N, with a session from POST session and the number of the write in it, from 1 on";
-    let WriteQuery { session, number, group } = query(uri, usage)?;
+    let (named, WriteQuery { session, number }) = query(uri, usage)?;
     let session = match (session, number) {
-        (None, None) => return Ok((group, None)),
+        (None, None) => return Ok((named, None)),
         (Some(session), Some(sequence @ 1..)) => u128::from_str_radix(&session, 16)
             .ok()
             .filter(|client_id| *client_id != ClientSession::TIME)
             .map(|client_id| ClientSession { client_id, sequence }),
         _ => None,
     };
-    session.map(|session| (group, Some(session))).ok_or_else(|| not_understood(uri, usage))
+    session.map(|session| (named, Some(session))).ok_or_else(|| not_understood(uri, usage))
 }
 
 fn write_failed(node: &Replica, error: WriteError) -> AdminError {
@@ -264,8 +317,15 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (group, session) = session(&uri)?;
-    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
+    let (named, session) = session(&uri)?;
+    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
+        Place::Here(alive, replica) => (alive, replica),
+        Place::Elsewhere(forwarded, targets) => {
+            let limit_ms = forwarded.node.host.config.write_timeout_ms;
+            return pass_on(forwarded, targets, body, Sent::write(session.is_some(), false), limit_ms).await;
+        }
+    };
+    let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
     let reply = app.write(&node, form, session, body).await?;
     Ok(form.answer(&node, reply))
@@ -277,17 +337,16 @@ async fn write(
 struct ReadQuery {
     #[serde(default)]
     consistency: Option<String>,
-    group: Option<u64>,
 }
 
 /// The group and the consistency in the query of a read.
-fn consistency(uri: &Uri) -> Result<(Option<u64>, Consistency), AdminError> {
+fn consistency(uri: &Uri) -> Result<(Named, Consistency), AdminError> {
     let usage = "?consistency=linearizable, lease or stale";
-    let ReadQuery { consistency, group } = query(uri, usage)?;
+    let (named, ReadQuery { consistency }) = query(uri, usage)?;
     match consistency.as_deref() {
-        None | Some("linearizable") => Ok((group, Consistency::Linearizable)),
-        Some("lease") => Ok((group, Consistency::Lease)),
-        Some("stale") => Ok((group, Consistency::Stale)),
+        None | Some("linearizable") => Ok((named, Consistency::Linearizable)),
+        Some("lease") => Ok((named, Consistency::Lease)),
+        Some("stale") => Ok((named, Consistency::Stale)),
         _ => Err(not_understood(uri, usage)),
     }
 }
@@ -307,8 +366,15 @@ async fn read(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (group, consistency) = consistency(&uri)?;
-    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
+    let (named, consistency) = consistency(&uri)?;
+    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
+        Place::Here(alive, replica) => (alive, replica),
+        Place::Elsewhere(forwarded, targets) => {
+            let limit_ms = forwarded.node.host.config.read_timeout_ms;
+            return pass_on(forwarded, targets, body, Sent::Read, limit_ms).await;
+        }
+    };
+    let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
     let answer = app.read(&node, form, consistency, body).await?;
     Ok(form.answer(&node, answer))
@@ -319,14 +385,26 @@ async fn read(
 #[serde(deny_unknown_fields)]
 struct AppliedQuery {
     beyond: u64,
-    group: Option<u64>,
 }
 
 async fn applied(State((weak, app)): Serving, uri: Uri, headers: HeaderMap) -> Result<Response, AdminError> {
-    let AppliedQuery { beyond, group } = query(&uri, "?beyond=INDEX")?;
-    let ((_alive, node), form) = (replica(&weak, group)?, Encoding::of(&headers));
+    let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
+    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
+        Place::Here(alive, replica) => (alive, replica),
+        Place::Elsewhere(forwarded, targets) => {
+            return pass_on(forwarded, targets, Body::empty(), Sent::Read, LONG_POLL_MS).await;
+        }
+    };
+    let form = Encoding::of(&headers);
     let encoded = form.encode(&app.applied(&node, beyond).await?);
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+}
+
+async fn slots(State((weak, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
+    let (node, form) = (weak.node()?, Encoding::of(&headers));
+    let slots = node.slot_map().map_err(|error| AdminError::new(error.code.into(), error.message))?;
+    Ok(form
+        .answer(&node, form.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
 #[cfg(test)]

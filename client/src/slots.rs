@@ -1,0 +1,61 @@
+//! How a key finds its group: a hash gives its slot, and the cluster's plan gives each slot a group.
+
+use serde::{Deserialize, Serialize};
+
+/// How many slots there are. This never changes.
+pub const SLOTS: u16 = 16_384;
+
+/// The slot of a key: its CRC-32, as in zlib and gzip, modulo [`SLOTS`]. This never changes.
+///
+/// ```
+/// assert_eq!(openraft_client::slot_of(b"123456789"), 14_630);
+/// ```
+pub fn slot_of(key: &[u8]) -> u16 {
+    (crc32fast::hash(key) % u32::from(SLOTS)) as u16
+}
+
+/// The group of each slot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SlotMap {
+    /// The slots are divided evenly among the groups 1 to this: a slot belongs to the group
+    /// `1 + slot * groups / 16384`, rounded down.
+    pub groups: u16,
+    /// The exceptions: the first and the last slot of a range, and its group. This release moves no slot.
+    pub moved: Vec<(u16, u16, u64)>,
+}
+
+impl SlotMap {
+    /// The slots, divided evenly among the groups 1 to `groups`.
+    pub fn even(groups: u16) -> Self {
+        Self { groups, moved: Vec::new() }
+    }
+
+    /// The group of a slot.
+    pub fn group_of(&self, slot: u16) -> u64 {
+        let moved = self.moved.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
+        moved.map_or(1 + u64::from(slot) * u64::from(self.groups) / u64::from(SLOTS), |(_, _, group)| *group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slots_of_these_keys_never_change() {
+        let keys: [&[u8]; 4] = [b"", b"a", "Zürich".as_bytes(), &[0, 255]];
+        assert_eq!(keys.map(slot_of), [0, 15939, 10558, 15730]);
+    }
+
+    #[test]
+    fn every_group_has_the_same_number_of_slots_or_one_more() {
+        for groups in [1, 3, 64, 10_000, SLOTS] {
+            let (map, mut counts) = (SlotMap::even(groups), vec![0; groups.into()]);
+            (0..SLOTS).for_each(|slot| counts[map.group_of(slot) as usize - 1] += 1);
+            assert!(counts.iter().all(|count| [0, 1].contains(&(count - SLOTS / groups))), "{groups}");
+        }
+        let map = SlotMap { moved: vec![(5, 6, 70)], ..SlotMap::even(2) };
+        assert_eq!([4, 5, 6, 7, 8_192].map(|slot| map.group_of(slot)), [1, 70, 70, 1, 2]);
+    }
+}

@@ -1,0 +1,114 @@
+//! `drain`: lets the plan move all replicas away from a node, and shows the progress until that is done.
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use openraft_node::{Drain, NodeState};
+use tokio::time::{Instant, sleep};
+
+use crate::client::{CallError, Client};
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::wire::MEMBERS_PATH;
+
+pub(crate) const NAME: &str = "drain";
+const ABOUT: &str = "Move all replicas away from a node, before it is removed";
+const DETAILS: &str = "\
+    For a cluster with a plan of groups. It ends when the node may be switched off. If you interrupt it, the replicas still move; \
+    repeat it to see the progress.\n\n\
+    It is refused if too few other nodes answer, and if the node is in groups outside the plan.";
+
+/// The pause before the cluster is asked again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// After this time without progress, the command says which groups are left.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+/// How many of them it names.
+const NAMED: usize = 20;
+
+#[derive(Args, Debug)]
+pub(crate) struct DrainOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The id of the node.
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    /// Take it back: the node gets its share again.
+    #[arg(long)]
+    cancel: bool,
+}
+
+pub(crate) fn command() -> clap::Command {
+    DrainOptions::augment_args(clap::Command::new(NAME))
+        .about(ABOUT)
+        .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
+}
+
+pub(crate) async fn drain(DrainOptions { cluster, output, id, cancel }: DrainOptions) -> Result<(), Failure> {
+    let client = cluster.client()?;
+    let call =
+        Call::new(if cancel { Method::DELETE } else { Method::POST }, format!("{MEMBERS_PATH}{id}/drain"));
+    let answered =
+        client.call_anyone(&call).await.map_err(|error| error.of_an_earlier_release("drain a node"))?;
+    let progress: Drain = answered.json("the plan is changed")?;
+    if cancel {
+        return output.show(&progress, format!("ok, node {id} gets its share of the replicas\n"));
+    }
+    let (progress, end) = follow(&client, progress).await?;
+    output.show(&progress, format!("ok, node {id} {end}\n"))
+}
+
+/// Shows the progress on standard error until the drain has ended. Returns how it has.
+async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static str), Failure> {
+    // This only looks. Otherwise it would begin again what another operator has cancelled.
+    let call = Call::new(Method::GET, format!("{MEMBERS_PATH}{}/drain", progress.node));
+    let (mut said, mut said_at) = (String::new(), Instant::now());
+    loop {
+        match progress {
+            Drain { state: NodeState::Drained, .. } => {
+                return Ok((progress, "is drained: remove it, and switch it off"));
+            }
+            Drain { state: NodeState::Up, node, .. } => {
+                return Err(Failure::error(format!("the drain of node {node} was cancelled")));
+            }
+            Drain { answers: false, votes: false, ref groups, .. } if groups.is_empty() => {
+                return Ok((progress, "does not answer, and no planned group needs it: remove it"));
+            }
+            _ => {}
+        }
+        let now = describe(&progress);
+        if now != said {
+            eprintln!("{now}");
+            (said, said_at) = (now, Instant::now());
+        } else if said_at.elapsed() >= STALLED_AFTER {
+            let groups = &progress.groups[..progress.groups.len().min(NAMED)];
+            let which = if groups.is_empty() { String::new() } else { format!(" in the groups {groups:?}") };
+            eprintln!("{now}; no progress{which}: `status` and `health --cluster` show what is wrong");
+            said_at = Instant::now();
+        }
+        sleep(PAUSE).await;
+        progress = match client.call_anyone(&call).await {
+            Ok(answered) => answered.json("the drain goes on")?,
+            Err(CallError::Refused(refusal)) => return Err(Failure::error(refusal.message)),
+            Err(error) => return Err(lost_sight(error)),
+        };
+    }
+}
+
+fn lost_sight(error: CallError) -> Failure {
+    Failure::OutcomeUnknown(format!(
+        "the drain has begun, and its progress is not known: {error}; repeat the command"
+    ))
+}
+
+fn describe(Drain { node, groups, votes, .. }: &Drain) -> String {
+    match (groups.len(), votes) {
+        (0, true) => format!("node {node} still votes in the group 0"),
+        (0, false) => format!("node {node} is deleting its replicas"),
+        (left, _) => format!("replicas left on node {node}: {left}"),
+    }
+}

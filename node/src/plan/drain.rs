@@ -1,0 +1,120 @@
+//! Drains a node: the plan moves its replicas and its vote to other nodes.
+
+use std::collections::BTreeSet;
+
+use openraft_client::WriteError;
+use serde::{Deserialize, Serialize};
+
+use super::rows::{NODE, NodeRow, NodeState};
+use super::view::{View, submit};
+use crate::host::replica::Replica;
+use crate::members::census::{CENSUS_WITHIN, Census};
+use crate::members::sets::named;
+
+/// How often the row is written. An attempt fails if the row of any node has changed meanwhile.
+const ATTEMPTS: u32 = 5;
+
+/// How far the drain of a node is. From [`RaftNode::drain`](crate::RaftNode::drain).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Drain {
+    /// The node.
+    pub node: u64,
+    /// The node may be switched off when this is [`NodeState::Drained`]. Only the node itself records that.
+    pub state: NodeState,
+    /// The planned groups in which it still has a replica.
+    pub groups: Vec<u64>,
+    /// Whether it still votes in the group 0.
+    pub votes: bool,
+    /// Whether it answers.
+    pub answers: bool,
+}
+
+fn refused(reason: String) -> WriteError {
+    WriteError::Refused { reason }
+}
+
+impl Replica {
+    /// See [`RaftNode::drain`](crate::RaftNode::drain). With `false`, the node gets its share again. With `None`, this
+    /// only looks.
+    pub(crate) async fn set_draining(&self, node: u64, drains: Option<bool>) -> Result<Drain, WriteError> {
+        let no_plan = || match self.host.planning.as_ref().and_then(|planning| planning.settings.wish) {
+            Some(_) => {
+                refused("the plan of groups has not begun yet: the status of the leader says why".to_owned())
+            }
+            None => refused("the cluster has no plan of groups, so its program must move them".to_owned()),
+        };
+        let planning = self.host.planning.as_ref().ok_or_else(no_plan)?;
+        for attempt in 0..=ATTEMPTS {
+            let unconfirmed = |reason| match attempt {
+                0 => WriteError::NotWritten { reason },
+                _ => WriteError::OutcomeUnknown { reason },
+            };
+            let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+            let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is no member")))?;
+            let row = view.node(node).unwrap_or(NodeRow {
+                store,
+                zone: None,
+                may_vote: false,
+                state: NodeState::Up,
+            });
+            let Some(drains) = drains.filter(|drains| *drains != (row.state != NodeState::Up)) else {
+                let answers = super::hears(
+                    &*self.raft,
+                    &self.host,
+                    openraft_engine::Replica { node_id: node, store_id: store },
+                );
+                return Ok(progress(&view, node, row.state, answers.await));
+            };
+            if drains {
+                check(&view, &self.census(None, CENSUS_WITHIN).await, node).map_err(refused)?;
+            }
+            let state = if drains { NodeState::Draining } else { NodeState::Up };
+            // Two drains must not each count on the other's node.
+            let edit = view.set_node(node, &NodeRow { state, ..row });
+            let edit = view.node_ids().fold(edit, |edit, other| edit.relying_on(&view.table, (NODE, other)));
+            if attempt < ATTEMPTS {
+                submit(self, vec![edit]).await?;
+            }
+        }
+        Err(WriteError::OutcomeUnknown { reason: "the nodes in the plan change all the time".to_owned() })
+    }
+}
+
+fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {
+    let groups = view.groups_on(node).collect();
+    Drain { node, state, groups, votes: view.members.membership.is_voter(&node), answers }
+}
+
+/// Fails with the reason if the drain of `node` could not end.
+fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
+    let own = census.groups().into_iter().filter(|group| !view.layout.groups().contains(&group.number));
+    let own = own
+        .filter(|group| group.has_member(node) || group.replicas.get(&node).is_some_and(|it| it.has_data()));
+    let own: BTreeSet<u64> = own.map(|group| group.number).collect();
+    if !own.is_empty() {
+        return Err(format!(
+            "node {node} is in {}, outside the plan: its program must move that first",
+            named("group", &own)
+        ));
+    }
+    let takes_replicas = |other: &u64| {
+        let runs =
+            census.answers.get(other).is_some_and(|found| Some(found.store_id) == view.store_of(*other));
+        *other != node && runs && view.state_of(*other) == Some(NodeState::Up)
+    };
+    let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());
+    if places < replicas {
+        return Err(format!(
+            "there is no place for the replicas of node {node}: each group has {replicas}, and of the other nodes only {places} \
+             answer and take replicas. Add a node first"
+        ));
+    }
+    let may_vote = |other: u64| {
+        view.members.membership.is_voter(&other) || view.node(other).is_some_and(|row| row.may_vote)
+    };
+    match view.node_ids().filter(takes_replicas).any(may_vote) {
+        true => Ok(()),
+        false => Err(format!("no other node could vote in place of node {node}: promote one first")),
+    }
+}

@@ -1,0 +1,189 @@
+//! The driver: begins the plan and changes it, while this node leads the group 0.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_adapters::{PlanEdit, PlanTable};
+use openraft_client::{Consistency, SlotMap};
+use openraft_engine::{ChangePrecondition, ClusterVersion, LogId, MembershipChange};
+
+use super::pace::pause_of_a_round;
+use super::rows::{self, LAYOUT, Layout, NODE};
+use super::silence::{Presence, Presences, Silences, is_unheard};
+use super::view::{View, submit};
+use super::{GroupPlan, Planning, placing, voters};
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::members::census::CENSUS_WITHIN;
+use crate::members::sets::named;
+use crate::order::message::VoterCheck;
+
+/// The pause after an attempt that has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Ends with the replica.
+pub(super) async fn run(node: &Replica, planning: &Planning) {
+    while node.raft.wait_for_event(Metrics::leads).await.is_ok() {
+        let vote = node.raft.metrics().vote;
+        tokio::select! {
+            biased;
+            _ = node.raft.wait_for_event(|metrics| !metrics.leads() || metrics.vote != vote) => {}
+            () = lead(node, planning).boxed() => {}
+        }
+        *planning.obstacle.lock() = None;
+        node.host.env.sleep(pause_of_a_round(0)).await;
+    }
+}
+
+async fn lead(node: &Replica, planning: &Planning) {
+    let env = &node.host.env;
+    let (first, view) = loop {
+        match begin(node, planning).await {
+            Ok(begun) => break begun,
+            Err(reason) => *planning.obstacle.lock() = Some(reason),
+        }
+        env.sleep(RETRY_AFTER).await;
+    };
+    *planning.obstacle.lock() = None;
+    let repair_after = planning.settings.wish.unwrap_or(GroupPlan::new(1, 1)).repair_after;
+    let silences = Silences::new(&view, repair_after, env.now());
+    let mut driver =
+        Driver { node, planning, first, silences, idle_at: None, presences: Presences::default() };
+    loop {
+        if let Err(reason) = driver.round().await {
+            tracing::debug!(reason, "the plan is not changed now");
+            env.sleep(RETRY_AFTER).await;
+        }
+        env.sleep(pause_of_a_round(view.layout.slots.groups)).await;
+    }
+}
+
+/// Writes the layout, unless there is one. Returns an entry of this leadership, and the plan.
+async fn begin(node: &Replica, planning: &Planning) -> Result<(Option<LogId<u64>>, View), String> {
+    let first = node.confirmed(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    if let (None, Some(wish)) = (planning.present_view(node), planning.settings.wish) {
+        let layout = first_layout(node, wish).await?;
+        let edit = rows::write(&PlanTable::default(), LAYOUT, &layout);
+        submit(node, vec![edit]).await.map_err(|error| error.to_string())?;
+        tracing::info!(groups = wish.groups, replicas = wish.replicas, "the cluster has a plan of groups");
+    }
+    Ok((first, planning.confirmed_view(node).await?.ok_or("the plan was not written")?))
+}
+
+/// Fails with the reason if the plan cannot begin.
+async fn first_layout(node: &Replica, wish: GroupPlan) -> Result<Layout, String> {
+    if node.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
+        return Err(format!(
+            "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
+            ClusterVersion::PLAN
+        ));
+    }
+    let census = node.census(None, CENSUS_WITHIN).await;
+    let silent: BTreeSet<u64> =
+        census.members.keys().filter(|id| !census.answers.contains_key(id)).copied().collect();
+    if !silent.is_empty() {
+        return Err(format!("{} must answer first", named("node", &silent)));
+    }
+    let cluster = node.cluster_id().ok_or("the node has ended")?;
+    let held = || census.answers.values().flat_map(|node| &node.groups);
+    // A recovery may have kept planned groups, and lost the entries of the plan.
+    let kept: BTreeSet<u64> = held().filter(|held| held.is_planned).map(|held| held.info.group).collect();
+    let begun_by = kept.is_empty().then_some(cluster);
+    let layout = Layout { slots: SlotMap::even(wish.groups), replicas: wish.replicas, begun_by };
+    if let Some(last) = kept.last().filter(|last| !layout.groups().contains(last)) {
+        return Err(format!(
+            "the group {last} was in a larger plan: run the program that asked for that one"
+        ));
+    }
+    let own =
+        held().filter(|held| kept.is_empty() || held.group_id != Some(cluster)).map(|held| held.info.group);
+    let taken: BTreeSet<u64> = own.filter(|group| layout.groups().contains(group)).collect();
+    match taken.is_empty() {
+        true => Ok(layout),
+        false => Err(format!(
+            "the program has created {} itself, and a plan cannot take over groups",
+            named("group", &taken)
+        )),
+    }
+}
+
+struct Driver<'a> {
+    node: &'a Replica,
+    planning: &'a Planning,
+    /// A node that has this entry has answered this leader.
+    first: Option<LogId<u64>>,
+    silences: Silences,
+    /// The plan in which there was nothing to do, with `presences`.
+    idle_at: Option<View>,
+    presences: Presences,
+}
+
+impl Driver<'_> {
+    async fn round(&mut self) -> Result<(), String> {
+        let Self { node, planning, .. } = *self;
+        let hint = planning.present_view(node).ok_or("there is no plan")?;
+        self.listen(&hint).await;
+        let is_idle = self.idle_at.as_ref().is_some_and(|idle| {
+            idle.table.is_same_as(&hint.table) && idle.members.log_id == hint.members.log_id
+        });
+        if is_idle {
+            return Ok(());
+        }
+        let view = planning.confirmed_view(node).await?.ok_or("there is no plan")?;
+        if view.members.log_id != hint.members.log_id {
+            return Ok(());
+        }
+        let mut edits =
+            placing::decide(&view, &self.presences, node.cluster_id().ok_or("the node has ended")?);
+        edits.extend(rows_of_removed_nodes(&view));
+        let voters = voters::decide(&view, &self.presences, node.raft.replica().node_id);
+        self.idle_at = (edits.is_empty() && voters.is_none()).then(|| view.clone());
+        submit(node, edits).await.map_err(|error| error.to_string())?;
+        let Some(voters) = voters else { return Ok(()) };
+        let unchanged = view.members.log_id.map(ChangePrecondition::Membership).into_iter().collect();
+        let change = MembershipChange::ReplaceVoters(voters.clone());
+        node.raft
+            .change_membership(change, unchanged, VoterCheck::Ask)
+            .await
+            .map_err(|error| error.to_string())?;
+        tracing::info!(?voters, "the plan has changed the voters of the cluster");
+        Ok(())
+    }
+
+    /// Brings `presences` up to date.
+    async fn listen(&mut self, view: &View) {
+        let (node, env, metrics) = (self.node, &self.node.host.env, self.node.raft.metrics());
+        let answers = |id: u64| {
+            let follower = metrics.followers.get(&id);
+            id == metrics.id
+                || follower.is_some_and(|follower| follower.reachable && follower.matched >= self.first)
+        };
+        let doubted = self.silences.note(view, answers, env.now());
+        let asked: Vec<_> = doubted.iter().map(|silent| is_unheard(node, view, *silent).boxed()).collect();
+        for (silent, is_unheard) in doubted.iter().zip(join_all(asked).await) {
+            self.silences.note_answers(*silent, is_unheard, env.now());
+        }
+        let presences = self.silences.presences(view, env.now());
+        for (id, _) in presences
+            .nodes
+            .iter()
+            .filter(|(id, now)| **now == Presence::Dead && self.presences.of(**id) != **now)
+        {
+            tracing::warn!(
+                node = id,
+                "a node counts as dead: its replicas are made again where there is a place, unless other nodes are silent too"
+            );
+        }
+        if presences != self.presences {
+            (self.presences, self.idle_at) = (presences, None);
+        }
+    }
+}
+
+fn rows_of_removed_nodes(view: &View) -> impl Iterator<Item = PlanEdit> {
+    let keys = view.table.rows().iter().map(|row| row.key).take_while(|(kind, _)| *kind <= NODE);
+    keys.filter(|(kind, node)| *kind == NODE && view.store_of(*node).is_none())
+        .map(|key| view.table.edit(key, None))
+}

@@ -1,0 +1,123 @@
+//! What the plan forbids to replicas, to the program and to operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_engine::{ClusterId, Replica as Store};
+use openraft_multi::GroupError;
+
+use super::Planning;
+use super::rows::{GROUP, NodeState, OPEN, is_marked};
+use super::view::View;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::members::census::Census;
+use crate::members::sets::named;
+
+impl Planning {
+    /// Whether this node's replica of `group` has applied that the group may take data.
+    pub(crate) fn is_open(&self, group: u64) -> bool {
+        self.tables.table(group).get(OPEN).is_some()
+    }
+
+    /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
+    /// given up until it is complete. Another group with its number is a twin.
+    pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
+        self.is_open(group) || !(group_id.is_some_and(is_marked) || self.has(group))
+    }
+
+    /// Waits until it may.
+    pub(crate) async fn until_it_serves(&self, group: u64, group_id: Option<ClusterId>) {
+        if !self.lets_serve(group, group_id) {
+            self.tables.until_filled(group).await;
+        }
+    }
+
+    /// Whether the plan has placed `group`, as far as this node has applied.
+    pub(crate) fn has(&self, group: u64) -> bool {
+        self.tables.table(0).get((GROUP, group)).is_some()
+    }
+
+    /// Whether `group` may admit the replica `new`. `own` are the metrics of this node in the group 0.
+    pub(crate) fn admits(
+        &self,
+        own: &Metrics,
+        group: u64,
+        group_id: ClusterId,
+        new: Store<u64>,
+    ) -> Result<(), String> {
+        let (me, node) = (own.id, new.node_id);
+        let view = View::of(self.tables.table(0), own.membership.clone());
+        let row = view.as_ref().and_then(|view| view.group(group)).filter(|row| row.id() == Some(group_id));
+        if row.is_some() || is_marked(group_id) || self.is_open(group) {
+            return match view.zip(row).and_then(|(view, row)| view.claimed(&row, node)) == Some(new.store_id)
+            {
+                true => Ok(()),
+                false => Err(format!("the plan on node {me} does not have this replica of node {node}")),
+            };
+        }
+        // A node that has lost its cluster knows only old members. Its groups must still be able to move away.
+        let knows_cluster =
+            !own.removed && own.misfit.is_none() && own.fatal.is_none() && own.current_leader.is_some();
+        match knows_cluster && !own.membership.membership.nodes().contains_key(&node) {
+            true => Err(format!("node {node} is no member of the cluster, as far as node {me} knows")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Replica {
+    fn present_plan(&self) -> Option<View> {
+        self.host.planning.as_ref()?.present_view(self)
+    }
+
+    /// Refuses a call of the program that would create, join, leave or destroy a group of the plan.
+    pub(crate) fn check_not_planned(&self, group: u64) -> Result<(), GroupError> {
+        let Some(planning) = &self.host.planning else { return Ok(()) };
+        let wished = planning.settings.wish.map(|wish| wish.groups);
+        match self.present_plan().map(|view| view.layout.slots.groups).or(wished) {
+            Some(last) if (1..=last.into()).contains(&group) => Err(GroupError::Refused {
+                group,
+                reason: format!(
+                    "the plan places the groups 1 to {last} by itself: give your own ones greater numbers"
+                ),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a call of the program that would create a replica of `group` here.
+    pub(crate) fn check_may_create(&self, group: u64) -> Result<(), GroupError> {
+        self.check_not_planned(group)?;
+        let state = self.present_plan().and_then(|view| view.state_of(self.raft.replica().node_id));
+        match state.is_none_or(|state| state == NodeState::Up) {
+            true => Ok(()),
+            false => Err(GroupError::Refused { group, reason: "this node is being drained".to_owned() }),
+        }
+    }
+
+    /// Refuses to remove nodes that run and may still have replicas of the plan.
+    pub(crate) fn check_drained(&self, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String> {
+        let Some(view) = self.present_plan() else { return Ok(()) };
+        let is_in_use = |node: &u64| {
+            let runs =
+                census.answers.get(node).is_some_and(|found| Some(found.store_id) == view.store_of(*node));
+            runs && view.state_of(*node).is_some_and(|state| state != NodeState::Drained)
+        };
+        let in_use: BTreeSet<u64> = leaving.iter().copied().filter(is_in_use).collect();
+        match in_use.is_empty() {
+            true => Ok(()),
+            false => Err(format!(
+                "the plan still uses {}: run `raftctl drain` first. To remove it anyway, use --despite-groups \
+                 (?despite_groups=true)",
+                named("node", &in_use)
+            )),
+        }
+    }
+
+    /// The groups that the plan has, each with the members that may have its data.
+    pub(crate) fn planned_groups(&self) -> BTreeMap<u64, Vec<u64>> {
+        let Some(view) = self.present_plan() else { return BTreeMap::new() };
+        let holders = |group| view.group(group).filter(|row| row.is_complete()).map(|row| view.holders(&row));
+        view.layout.groups().map(|group| (group, holders(group).unwrap_or_default())).collect()
+    }
+}

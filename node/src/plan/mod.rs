@@ -1,0 +1,140 @@
+//! The plan of groups: which groups there are, and which nodes have their replicas. It is kept in the group 0.
+//! `docs/internals/plan.md` has its rules and the reasons for them.
+//!
+//! - `rows`: what is stored. `view`: the rows together with the members of the cluster.
+//! - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
+//!   are dead, by `placing` where replicas go, and by `voters` who votes in the group 0.
+//! - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
+//!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
+//! - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
+
+pub(crate) mod drain;
+mod driver;
+mod guards;
+mod keeper;
+mod pace;
+mod placing;
+mod retirement;
+#[cfg(feature = "routes")]
+mod routes;
+mod rows;
+mod silence;
+pub(crate) mod status;
+mod steps;
+mod tending;
+#[cfg(test)]
+mod tests;
+mod view;
+mod voters;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use openraft_adapters::PlanTable;
+use openraft_client::SLOTS;
+use parking_lot::Mutex;
+
+pub use self::rows::NodeState;
+pub(crate) use self::silence::hears;
+use crate::host::Phase;
+use crate::host::replica::Replica;
+
+/// The most replicas of one group. More would only make writes slower.
+const MAX_REPLICAS: u8 = 9;
+const MAX_ZONE_BYTES: usize = 256;
+
+/// How many groups a cluster has, and how many replicas each. For [`NodeBuilder::plan`](crate::NodeBuilder::plan).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupPlan {
+    groups: u16,
+    replicas: u8,
+    repair_after: Duration,
+}
+
+impl GroupPlan {
+    /// The groups 1 to `groups`, at most 16,384. Each has `replicas` replicas, at most 9, or one on every node if
+    /// there are fewer nodes. Neither number can be changed later.
+    pub fn new(groups: u16, replicas: u8) -> Self {
+        Self { groups, replicas, repair_after: Duration::from_secs(600) }
+    }
+
+    /// After this time of silence, the replicas of a node are made again on other nodes. Default: ten minutes. It
+    /// should be longer than a restart of a machine, or each one copies all its data twice.
+    #[must_use]
+    pub fn repair_after(self, repair_after: Duration) -> Self {
+        Self { repair_after, ..self }
+    }
+}
+
+/// What the program has said about the plan.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlanSettings {
+    pub(crate) wish: Option<GroupPlan>,
+    pub(crate) zone: Option<String>,
+}
+
+impl PlanSettings {
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if let Some(GroupPlan { groups, replicas, .. }) = self.wish
+            && !((1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas))
+        {
+            return Err(format!(
+                "a plan has 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas, and not {groups} with {replicas}"
+            ));
+        }
+        match self.zone.as_ref().filter(|zone| zone.is_empty() || zone.len() > MAX_ZONE_BYTES) {
+            Some(zone) => {
+                Err(format!("the name of a zone has 1 to {MAX_ZONE_BYTES} bytes, and not {}", zone.len()))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// The tables that the state machines of a node have applied.
+#[async_trait]
+pub(crate) trait Tables: Send + Sync {
+    /// That of a group. Empty if no replica runs.
+    fn table(&self, group: u64) -> PlanTable;
+
+    /// Waits until that of a group has a row.
+    async fn until_filled(&self, group: u64);
+}
+
+/// A node's part in the plan. Every node with an application and a store for groups has one, so that it follows
+/// the plan of its cluster whatever its own settings are.
+pub(crate) struct Planning {
+    tables: Box<dyn Tables>,
+    settings: PlanSettings,
+    /// Why this node, as the leader, has not begun the plan.
+    obstacle: Mutex<Option<String>>,
+}
+
+impl Planning {
+    pub(crate) fn new(tables: impl Tables + 'static, settings: PlanSettings) -> Arc<Self> {
+        Arc::new(Self { tables: Box::new(tables), settings, obstacle: Mutex::default() })
+    }
+}
+
+impl Replica {
+    /// Starts the driver and the keeper. They end when the node begins to close, and cost nothing without a plan.
+    pub(crate) fn start_planning(&self) {
+        let Some(planning) = self.host.planning.clone() else { return };
+        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
+        self.host.env.spawn("plan", async move {
+            let work = async {
+                if planning.settings.wish.is_none() {
+                    planning.tables.until_filled(0).await;
+                }
+                futures::join!(driver::run(&node, &planning).boxed(), keeper::run(&node, &planning).boxed())
+            };
+            tokio::select! {
+                biased;
+                () = closing => {}
+                _ = work => {}
+            }
+        });
+    }
+}

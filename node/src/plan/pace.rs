@@ -1,0 +1,47 @@
+//! How often the driver and the keeper look, and how soon the keeper repeats a step.
+
+use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
+use std::time::Duration;
+
+use openraft_engine::Timestamp;
+
+use super::steps::Step;
+
+const SHORTEST: Duration = Duration::from_millis(200);
+const LONGEST: Duration = Duration::from_secs(30);
+/// A round reads the rows of all groups. With this pause for each, that takes a few percent of a core at most.
+const PER_GROUP: Duration = Duration::from_micros(50);
+
+/// The pause between two rounds in a plan of so many groups.
+pub(super) fn pause_of_a_round(groups: u16) -> Duration {
+    SHORTEST.max(PER_GROUP * groups.into())
+}
+
+/// The pause before a group takes the same kind of step again doubles each time.
+#[derive(Default)]
+pub(super) struct Pace(BTreeMap<u64, Taken>);
+
+struct Taken {
+    kind: Discriminant<Step>,
+    again_at: Timestamp,
+    pause: Duration,
+}
+
+impl Pace {
+    pub(super) fn allows(&self, group: u64, step: &Step, now: Timestamp) -> bool {
+        self.0.get(&group).is_none_or(|taken| taken.kind != discriminant(step) || now >= taken.again_at)
+    }
+
+    pub(super) fn note(&mut self, group: u64, step: &Step, now: Timestamp) {
+        let kind = discriminant(step);
+        let before = self.0.get(&group).filter(|taken| taken.kind == kind);
+        let pause = before.map_or(SHORTEST, |taken| LONGEST.min(2 * taken.pause));
+        self.0.insert(group, Taken { kind, again_at: now + pause, pause });
+    }
+
+    /// Forgets the steps that were not repeated for a while.
+    pub(super) fn forget_old(&mut self, now: Timestamp) {
+        self.0.retain(|_, taken| now < taken.again_at + LONGEST);
+    }
+}

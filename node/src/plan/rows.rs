@@ -1,0 +1,168 @@
+//! The rows of the plan, in postcard. Stored data has these forms: a change needs a new version of the cluster.
+
+use openraft_adapters::{PlanEdit, PlanKey, PlanTable, codec};
+use openraft_client::SlotMap;
+use openraft_engine::{BasicNode, ClusterId, StoreId, StoredMembership};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub(super) const LAYOUT: PlanKey = (0, 0);
+/// The kinds of rows whose number is that of a node, or of a group.
+pub(super) const NODE: u8 = 1;
+pub(super) const GROUP: u8 = 2;
+/// An empty row in the table of a planned group itself: the plan has committed that the group is complete.
+pub(super) const OPEN: PlanKey = (3, 0);
+
+/// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must
+/// take no data before its group is [`OPEN`].
+const ID_MARK: u128 = 0x706c_616e_6e65;
+const ID_MARK_MASK: u128 = (1 << 48) - 1;
+
+/// How many abandoned ids a row keeps.
+const ABANDONED_KEPT: usize = 32;
+
+pub(super) type Members = StoredMembership<u64, BasicNode>;
+
+pub(super) fn marked_id(random: u128) -> ClusterId {
+    ClusterId(random & !ID_MARK_MASK | ID_MARK)
+}
+
+pub(super) fn is_marked(id: ClusterId) -> bool {
+    id.0 & ID_MARK_MASK == ID_MARK
+}
+
+pub(super) fn read<T: DeserializeOwned>(table: &PlanTable, key: PlanKey) -> Option<T> {
+    codec::decode_value(&table.get(key)?.value).ok()
+}
+
+pub(super) fn write(table: &PlanTable, key: PlanKey, row: &impl Serialize) -> PlanEdit {
+    table.edit(key, Some(codec::encode_value(row)))
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Layout {
+    pub(super) slots: SlotMap,
+    pub(super) replicas: u8,
+    /// The cluster that has begun the plan, if that is known. Only this one creates groups. After a recovery, the rows
+    /// may be older than the groups, so a group that they call incomplete may have had data.
+    pub(super) begun_by: Option<ClusterId>,
+}
+
+impl Layout {
+    pub(super) fn groups(&self) -> std::ops::RangeInclusive<u64> {
+        1..=self.slots.groups.into()
+    }
+}
+
+/// What a node has said of itself, and whether it is drained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NodeRow {
+    /// Its store in the group 0. The row counts only while the cluster has this store.
+    pub(super) store: StoreId,
+    pub(super) zone: Option<String>,
+    /// False if it was started as a learner.
+    pub(super) may_vote: bool,
+    pub(super) state: NodeState,
+}
+
+/// Whether a node takes replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It gets its share.
+    Up,
+    /// Its replicas move to other nodes.
+    Draining,
+    /// It has recorded that it has no replica and creates none. It may be switched off.
+    Drained,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GroupRow {
+    pub(super) stage: Stage,
+    /// The nodes that should have a replica. The first one creates the group.
+    pub(super) wanted: Vec<u64>,
+    /// At most one for each node.
+    pub(super) claims: Vec<Claim>,
+    /// The members, as a leader has last reported them.
+    pub(super) seats: Vec<Seat>,
+    /// The index of the entry that states them.
+    pub(super) stated: u64,
+    /// The ids of earlier attempts to create the group. They have taken no data.
+    pub(super) abandoned: Vec<ClusterId>,
+    /// The nodes that cannot join the group, because they have a replica with its number that is of no use.
+    pub(super) declined: Vec<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    #[default]
+    Planned,
+    Created(ClusterId),
+    /// All wanted nodes have been voters at once. The group may have data, and is never created again.
+    Complete(ClusterId),
+}
+
+/// A node's record of a replica, which it writes before it creates that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) node: u64,
+    /// The store of the node in the group 0. The claim is void while the cluster does not have this store.
+    pub(super) node_store: StoreId,
+    pub(super) store: StoreId,
+}
+
+/// A member of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Seat {
+    pub(super) node: u64,
+    pub(super) store: StoreId,
+    pub(super) votes: bool,
+}
+
+impl GroupRow {
+    pub(super) fn id(&self) -> Option<ClusterId> {
+        match self.stage {
+            Stage::Planned => None,
+            Stage::Created(id) | Stage::Complete(id) => Some(id),
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        matches!(self.stage, Stage::Complete(_))
+    }
+
+    pub(super) fn seat(&self, node: u64) -> Option<&Seat> {
+        self.seats.iter().find(|seat| seat.node == node)
+    }
+
+    pub(super) fn with_claim(mut self, claim: Claim) -> Self {
+        self.claims.retain(|other| other.node != claim.node);
+        self.claims.push(claim);
+        self
+    }
+
+    pub(super) fn with_declined(&self, node: u64, declines: bool) -> Self {
+        let others = self.declined.iter().copied().filter(|other| *other != node);
+        Self { declined: others.chain(declines.then_some(node)).collect(), ..self.clone() }
+    }
+
+    pub(super) fn with_members(self, members: &Members) -> Self {
+        let membership = &members.membership;
+        let seats = membership.nodes().iter().map(|(node, member)| Seat {
+            node: *node,
+            store: member.store_id,
+            votes: membership.is_voter(node),
+        });
+        Self { seats: seats.collect(), stated: members.log_id.map_or(0, |id| id.index), ..self }
+    }
+
+    /// Gives up the attempt to create the group.
+    pub(super) fn begun_anew(&self) -> Self {
+        assert!(!self.is_complete(), "a complete group is never created again: {self:?}");
+        let mut abandoned: Vec<_> = self.abandoned.iter().copied().chain(self.id()).collect();
+        abandoned.drain(..abandoned.len().saturating_sub(ABANDONED_KEPT));
+        Self { wanted: self.wanted.clone(), abandoned, declined: self.declined.clone(), ..Self::default() }
+    }
+}

@@ -1,0 +1,97 @@
+//! The plan as programs and operators see it.
+
+use openraft_client::SlotMap;
+use serde::{Deserialize, Serialize};
+
+use super::rows::{GroupRow, NodeState};
+use super::view::View;
+use crate::host::replica::Replica;
+
+/// The plan of groups, as far as one node has applied it. From [`RaftNode::plan`](crate::RaftNode::plan).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlanStatus {
+    /// The group of each slot.
+    pub slots: SlotMap,
+    /// How many replicas each group should have.
+    pub replicas: u8,
+    /// The members of the cluster that have entered themselves.
+    pub nodes: Vec<PlannedNode>,
+    /// All groups, in ascending order.
+    pub groups: Vec<PlannedGroup>,
+}
+
+/// A node in a [`PlanStatus`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlannedNode {
+    /// Its id.
+    pub id: u64,
+    /// Its [zone](crate::NodeBuilder::zone).
+    pub zone: Option<String>,
+    /// Whether it takes replicas.
+    pub state: NodeState,
+}
+
+/// A group in a [`PlanStatus`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlannedGroup {
+    /// Its number.
+    pub group: u64,
+    /// Whether it has been on all its nodes once. It takes no data before.
+    pub is_complete: bool,
+    /// The nodes that should have a replica.
+    pub wanted: Vec<u64>,
+    /// The members of the cluster that vote in it, as its leader has last reported.
+    pub voters: Vec<u64>,
+    /// Whether it has exactly the wanted nodes as members, and all vote.
+    pub is_settled: bool,
+}
+
+impl View {
+    fn status(&self) -> PlanStatus {
+        let node = |id| self.node(id).map(|row| PlannedNode { id, zone: row.zone, state: row.state });
+        let group = |group| {
+            let row: GroupRow = self.group(group).unwrap_or_default();
+            let voters =
+                row.seats.iter().map(|seat| seat.node).filter(|node| self.is_in_place(&row, *node)).collect();
+            let (is_complete, is_settled) = (row.is_complete(), self.is_settled(&row));
+            PlannedGroup { group, is_complete, wanted: row.wanted, voters, is_settled }
+        };
+        PlanStatus {
+            slots: self.layout.slots.clone(),
+            replicas: self.layout.replicas,
+            nodes: self.node_ids().filter_map(node).collect(),
+            groups: self.layout.groups().map(group).collect(),
+        }
+    }
+}
+
+impl Replica {
+    /// See [`RaftNode::plan`](crate::RaftNode::plan).
+    pub(crate) fn plan_status(&self) -> Option<PlanStatus> {
+        Some(self.host.planning.as_ref()?.present_view(self)?.status())
+    }
+
+    /// For the status: why the cluster does not have the plan that this program asks for.
+    pub(crate) fn waits_for_plan(&self) -> Option<String> {
+        let planning = self.host.planning.as_ref().filter(|_| self.group().is_none())?;
+        let wish = planning.settings.wish?;
+        let Some(View { layout, .. }) = planning.present_view(self) else {
+            return planning
+                .obstacle
+                .lock()
+                .as_ref()
+                .map(|reason| format!("to begin the plan of groups: {reason}"));
+        };
+        let (groups, replicas) = (layout.slots.groups, layout.replicas);
+        ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
+            format!(
+                "for a program that asks for the plan that the cluster has and keeps: {groups} groups of {replicas} replicas, and \
+                 not {} of {}",
+                wish.groups, wish.replicas
+            )
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! Decides the next step of one node for one group. It has no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft_engine::{ClusterId, StoreId};
+
+use super::retirement::Retirement;
+use super::rows::{Claim, GroupRow, Members, Stage};
+use super::view::View;
+
+/// The node that decides.
+#[derive(Clone, Copy)]
+pub(super) struct Me {
+    pub(super) id: u64,
+    /// In the group 0.
+    pub(super) store: StoreId,
+    pub(super) cluster_id: ClusterId,
+    /// Whether its row lets it create replicas.
+    pub(super) is_up: bool,
+}
+
+impl Me {
+    pub(super) fn claim(&self, store: StoreId) -> Claim {
+        Claim { node: self.id, node_store: self.store, store }
+    }
+}
+
+/// A replica that runs on this node.
+#[derive(Clone)]
+pub(super) struct Held {
+    pub(super) group_id: Option<ClusterId>,
+    pub(super) store: StoreId,
+    /// Empty until it has got the log.
+    pub(super) members: Arc<Members>,
+    /// Whether they are committed, and no change is under way.
+    pub(super) are_final: bool,
+    pub(super) leader: Option<u64>,
+    /// On the leader: the members that are known not to answer.
+    pub(super) unreachable: Vec<u64>,
+    /// Whether it has applied that its group may take data.
+    pub(super) is_open: bool,
+    /// Whether it has waited for the log for so long that the nodes which it asks may be gone.
+    pub(super) is_overdue: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Write this row.
+    Record(GroupRow),
+    /// Claim a replica, and then create the group.
+    Found,
+    /// Claim a replica, and then ask these nodes to admit it.
+    Join(Vec<u64>),
+    DropAbandoned(ClusterId),
+    DropEmpty,
+    /// The plan no longer has this replica. Ask its group, and delete it if that has removed it.
+    DropIfRemoved,
+    /// Note in the group's own log that it may take data.
+    Open,
+    /// These wanted learners would not become voters by themselves.
+    Promote(BTreeSet<u64>),
+    RemoveLearners(BTreeSet<u64>),
+    Retire(Retirement),
+    /// Ask this leader to hand over. It may be unable to read the plan.
+    AskToLead(u64),
+    /// A change of the group's members is under way, or the replica waits for the log. Look again soon.
+    Wait,
+}
+
+/// The step of a node that has no replica of the group.
+pub(super) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+    if row.declined.contains(&me.id) {
+        return Some(Step::Record(row.with_declined(me.id, false)));
+    }
+    if view.claimed(row, me.id).is_some() {
+        // A store id is used once: that replica may have existed, and voted.
+        let claims = row.claims.iter().copied().filter(|claim| claim.node != me.id).collect();
+        return Some(Step::Record(if row.is_complete() {
+            GroupRow { claims, ..row.clone() }
+        } else {
+            row.begun_anew()
+        }));
+    }
+    // A group refuses a node for good while it has an earlier replica of it.
+    if !me.is_up || !row.wanted.contains(&me.id) || row.seat(me.id).is_some() {
+        return None;
+    }
+    match row.stage {
+        Stage::Planned | Stage::Created(_) if view.layout.begun_by != Some(me.cluster_id) => None,
+        Stage::Planned => (row.wanted[0] == me.id).then_some(Step::Found),
+        _ => Some(view.holders(row)).filter(|holders| !holders.is_empty()).map(Step::Join),
+    }
+}
+
+/// The step of a node whose replica has failed, takes no part, or is of another group. If the group waits for this
+/// node, the driver must choose another one. Whether a voter is given up is left to an operator.
+pub(super) fn with_useless_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+    let is_awaited = row.wanted.contains(&me.id) && !(row.is_complete() && view.is_in_place(row, me.id));
+    (is_awaited && !row.declined.contains(&me.id)).then(|| Step::Record(row.with_declined(me.id, true)))
+}
+
+/// The step of a node whose replica runs. `held` must have been read before `view` was confirmed: then the plan
+/// has the claim of each of its members, unless that is void.
+pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    let group_id = held.group_id?;
+    if row.abandoned.contains(&group_id) && !held.is_open {
+        return Some(Step::DropAbandoned(group_id));
+    }
+    if row.id() != Some(group_id) {
+        // A recovered replica may not have applied yet that it is open.
+        let waits = held.group_id == Some(me.cluster_id) && !held.is_open;
+        let declined = || if waits { Some(Step::Wait) } else { with_useless_replica(view, row, me) };
+        return adoption(view, row, me, held).map(Step::Record).or_else(declined);
+    }
+    if row.declined.contains(&me.id) {
+        return Some(Step::Record(row.with_declined(me.id, false)));
+    }
+    let (is_wanted, is_claimed) = (row.wanted.contains(&me.id), view.claimed(row, me.id) == Some(held.store));
+    let is_reported = row.seat(me.id).is_some_and(|seat| seat.store == held.store);
+    if held.members.membership.is_empty() {
+        let gives_up = !is_wanted || !is_claimed || (held.is_overdue && !is_reported);
+        return Some(if gives_up { Step::DropEmpty } else { Step::Wait });
+    }
+    if is_wanted && is_reported && !is_claimed {
+        // The cluster has removed the node, and then added it again as it was.
+        return Some(Step::Record(row.clone().with_claim(me.claim(held.store))));
+    }
+    if !is_claimed && !is_reported && held.leader != Some(me.id) {
+        return Some(Step::DropIfRemoved);
+    }
+    let stays = |node: u64| row.wanted.contains(&node) && view.claimed(row, node).is_some();
+    match held.leader? {
+        leader if leader == me.id => as_leader(view, row, me, held),
+        leader => {
+            (!stays(leader) && is_wanted && view.is_in_place(row, me.id)).then_some(Step::AskToLead(leader))
+        }
+    }
+}
+
+/// A recovery has made this node the only member of a new cluster, and of each group that it had. These have the
+/// id of the cluster.
+fn adoption(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<GroupRow> {
+    let has_other_replicas = row.claims.iter().any(|claim| view.claimed(row, claim.node).is_some());
+    // One that is not open has none of the data, and must not pass for the group.
+    if held.group_id != Some(me.cluster_id) || !held.is_open || has_other_replicas {
+        return None;
+    }
+    let (stage, wanted, claims) = (Stage::Complete(me.cluster_id), vec![me.id], vec![me.claim(held.store)]);
+    Some(GroupRow { stage, wanted, claims, ..GroupRow::default() }.with_members(&held.members))
+}
+
+fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    let mut now = row.clone().with_members(&held.members);
+    // A leader that was replaced may not know it yet.
+    if !held.are_final || now.stated < row.stated {
+        return Some(Step::Wait);
+    }
+    let counts = |claim: &Claim| {
+        let is_needed =
+            row.wanted.contains(&claim.node) || held.members.membership.nodes().contains_key(&claim.node);
+        is_needed && view.claimed(row, claim.node).is_some()
+    };
+    now.claims.retain(counts);
+    if let Stage::Created(id) = now.stage
+        && now.wanted.iter().all(|node| view.is_in_place(&now, *node))
+    {
+        now.stage = Stage::Complete(id);
+    }
+    if row.is_complete() && !held.is_open {
+        return Some(Step::Open);
+    }
+    if (&now.seats, &now.claims, now.stage) != (&row.seats, &row.claims, row.stage) {
+        return Some(Step::Record(now));
+    }
+    let must_go =
+        now.seats.iter().filter(|seat| view.is_void(&now, seat) || !now.wanted.contains(&seat.node));
+    let learners: BTreeSet<u64> = must_go.filter(|seat| !seat.votes).map(|seat| seat.node).collect();
+    if !learners.is_empty() {
+        return Some(Step::RemoveLearners(learners));
+    }
+    let stays_learner = |node: &u64| {
+        let member = held.members.membership.nodes().get(node);
+        now.seat(*node).is_some_and(|seat| !seat.votes) && member.is_some_and(|member| !member.promote)
+    };
+    let demoted: BTreeSet<u64> = now.wanted.iter().copied().filter(stays_learner).collect();
+    if !demoted.is_empty() {
+        return Some(Step::Promote(demoted));
+    }
+    let retirement = Retirement::of(view, &now);
+    let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me.id);
+    (!at_best.is_empty()).then_some(Step::Retire(retirement))
+}

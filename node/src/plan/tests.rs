@@ -1,0 +1,372 @@
+//! Tests of the decisions, on a plan without nodes. `tests/nodes` has those of whole clusters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use maplit::btreeset;
+use openraft_adapters::{PlanEdit, PlanTable, codec};
+use openraft_client::SlotMap;
+use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMembership, Timestamp};
+
+use super::retirement::Retirement;
+use super::rows::{self, Claim, GroupRow, LAYOUT, Layout, Members, NodeRow, NodeState, Seat, Stage};
+use super::silence::{Presence, Presences, Silences};
+use super::steps::{self, Held, Me, Step};
+use super::view::View;
+use super::{placing, voters};
+
+const CLUSTER: ClusterId = ClusterId(1);
+const GROUP_ID: ClusterId = ClusterId(7);
+
+/// A node has the store of this number in the group 0, and the one that is greater by 100 in every other group.
+fn store(number: u64) -> StoreId {
+    StoreId(number.into())
+}
+
+fn members(index: u64, stores: impl IntoIterator<Item = (u64, u64)>, voters: &[u64]) -> Arc<Members> {
+    let all = Membership::new_initial(
+        stores.into_iter().map(|(id, number)| (id, store(number), BasicNode::default())),
+    );
+    let (nodes, voters) = (all.nodes().clone(), vec![voters.iter().copied().collect()]);
+    let membership = Membership::try_new(voters, nodes.clone(), nodes.into_keys().collect()).unwrap();
+    Arc::new(StoredMembership::new(LogId::new(1, 1, index), membership))
+}
+
+/// A complete group that is settled on `nodes`.
+fn on(nodes: &[u64]) -> GroupRow {
+    GroupRow {
+        stage: Stage::Complete(GROUP_ID),
+        wanted: nodes.to_vec(),
+        claims: nodes
+            .iter()
+            .map(|id| Claim { node: *id, node_store: store(*id), store: store(100 + id) })
+            .collect(),
+        seats: nodes.iter().map(|id| Seat { node: *id, store: store(100 + id), votes: true }).collect(),
+        stated: 5,
+        abandoned: Vec::new(),
+        declined: Vec::new(),
+    }
+}
+
+fn me(id: u64) -> Me {
+    Me { id, store: store(id), cluster_id: CLUSTER, is_up: true }
+}
+
+/// The replica of node `id`, in a group with the members of `row` that `leader` leads.
+fn held(row: &GroupRow, id: u64, leader: u64) -> Held {
+    let voters: Vec<u64> = row.seats.iter().filter(|seat| seat.votes).map(|seat| seat.node).collect();
+    Held {
+        group_id: Some(GROUP_ID),
+        store: store(100 + id),
+        members: members(row.stated, row.seats.iter().map(|seat| (seat.node, seat.store.0 as u64)), &voters),
+        are_final: true,
+        leader: Some(leader),
+        unreachable: Vec::new(),
+        is_open: true,
+        is_overdue: false,
+    }
+}
+
+struct Bench {
+    view: View,
+    presences: Presences,
+    index: u64,
+}
+
+impl Bench {
+    /// Groups of three replicas that are not placed yet, and the nodes 1 to `nodes` in so many `zones`.
+    fn new(groups: u16, nodes: u64, zones: u64) -> Self {
+        let layout = Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: Some(CLUSTER) };
+        let view = View { table: PlanTable::default(), layout: layout.clone(), members: Arc::default() };
+        let mut bench =
+            Self { view, presences: Presences { are_known: true, ..Presences::default() }, index: 0 };
+        bench.apply(&[rows::write(&bench.view.table, LAYOUT, &layout)]);
+        bench.set_nodes(1..=nodes, zones);
+        bench
+    }
+
+    fn set_nodes(&mut self, nodes: impl IntoIterator<Item = u64>, zones: u64) {
+        let nodes = Vec::from_iter(nodes);
+        self.view.members = members(1, nodes.iter().map(|id| (*id, *id)), &nodes[..nodes.len().min(5)]);
+        self.presences.nodes = nodes.iter().map(|id| (*id, Presence::Answers)).collect();
+        for id in nodes {
+            let zone = id.checked_rem(zones).map(|zone| zone.to_string());
+            self.apply(&[self
+                .view
+                .set_node(id, &NodeRow { store: store(id), zone, may_vote: true, state: NodeState::Up })]);
+        }
+    }
+
+    fn drain(&mut self, id: u64) {
+        self.apply(&[self
+            .view
+            .set_node(id, &NodeRow { state: NodeState::Draining, ..self.view.node(id).unwrap() })]);
+    }
+
+    fn apply(&mut self, edits: &[PlanEdit]) -> usize {
+        self.index += 1;
+        self.view.table.apply(self.index, &PlanEdit::encode(edits)).len()
+    }
+
+    fn set(&mut self, group: u64, row: &GroupRow) {
+        self.apply(&[self.view.set_group(group, row)]);
+    }
+
+    fn decide(&mut self) -> usize {
+        self.apply(&placing::decide(&self.view, &self.presences, CLUSTER))
+    }
+
+    /// Lets the driver decide and the nodes follow, until nothing is left to do. Returns how many replicas moved.
+    fn run(&mut self) -> usize {
+        let mut moved = 0;
+        while self.decide() > 0 {
+            // The limits hold over several rounds too.
+            while self.decide() > 0 {}
+            let mut incoming = BTreeMap::<u64, usize>::new();
+            for (group, row) in
+                Vec::from_iter(self.view.groups().filter(|(_, row)| !self.view.is_settled(row)))
+            {
+                let new = Vec::from_iter(
+                    row.wanted.iter().filter(|id| row.is_complete() && row.seat(**id).is_none()),
+                );
+                assert!(new.len() <= 1, "{row:?}");
+                let has_majority = row.seats.iter().filter(|seat| self.presences.answers(seat.node)).count()
+                    * 2
+                    > row.seats.len();
+                new.iter().filter(|_| has_majority).for_each(|id| *incoming.entry(**id).or_default() += 1);
+                self.set(group, &on(&row.wanted));
+            }
+            assert!(incoming.values().all(|count| *count <= placing::MOVES_PER_NODE), "{incoming:?}");
+            moved += incoming.values().sum::<usize>();
+        }
+        moved
+    }
+
+    fn loads(&self) -> Vec<usize> {
+        self.view
+            .node_ids()
+            .map(|id| self.view.groups().filter(|(_, row)| row.wanted.contains(&id)).count())
+            .collect()
+    }
+}
+
+#[test]
+fn replicas_are_spread_evenly_and_over_all_zones_as_the_cluster_grows() {
+    for (groups, zones) in [1, 7, 64].into_iter().flat_map(|groups| [0, 2, 3, 4].map(|zones| (groups, zones)))
+    {
+        let mut bench = Bench::new(groups, 1, zones);
+        for nodes in 1..=9 {
+            bench.set_nodes(1..=nodes, zones);
+            bench.run();
+            let zone = |id: u64| id.checked_rem(zones).unwrap_or(id);
+            let expected = (1..=nodes).map(zone).collect::<BTreeSet<_>>().len().min(3);
+            for (_, row) in bench.view.groups() {
+                assert_eq!(row.wanted.len(), nodes.min(3) as usize);
+                assert_eq!(row.wanted.iter().map(|id| zone(*id)).collect::<BTreeSet<_>>().len(), expected);
+            }
+            let loads = bench.loads();
+            for (one, other) in (1..=nodes).flat_map(|one| (1..=nodes).map(move |other| (one, other))) {
+                let is_even = loads[one as usize - 1] <= loads[other as usize - 1] + 1;
+                assert!(
+                    is_even || (zones > 0 && zone(one) != zone(other)),
+                    "{groups} groups, {zones} zones: {loads:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_node_gets_its_share_and_little_else_moves() {
+    let mut bench = Bench::new(60, 5, 0);
+    assert_eq!((bench.run(), bench.loads()), (0, vec![36; 5]));
+    bench.set_nodes(1..=6, 0);
+    let moved = bench.run();
+    assert_eq!(bench.loads(), [30; 6]);
+    assert!((30..=33).contains(&moved), "{moved}");
+}
+
+#[test]
+fn one_dead_node_after_the_other_is_repaired_and_two_at_once_only_by_order() {
+    let mut bench = Bench::new(20, 7, 0);
+    bench.run();
+    bench.presences.nodes.insert(1, Presence::Silent);
+    assert_eq!(bench.run(), 0);
+    for dead in [1, 2] {
+        bench.presences.nodes.insert(dead, Presence::Dead);
+        bench.run();
+        assert_eq!(bench.loads()[dead as usize - 1], 0);
+    }
+    bench.presences.nodes.extend([(3, Presence::Dead), (4, Presence::Silent)]);
+    assert_eq!(bench.run(), 0);
+    bench.drain(4);
+    bench.run();
+    assert_eq!(bench.loads(), [0, 0, 0, 0, 20, 20, 20]);
+}
+
+#[test]
+fn a_dead_replica_stays_if_there_is_no_place_and_a_lost_group_is_never_created_again() {
+    let mut bench = Bench::new(1, 3, 0);
+    bench.run();
+    bench.presences.nodes.insert(3, Presence::Dead);
+    assert_eq!(bench.decide(), 0);
+    bench.set_nodes(4..=6, 0);
+    assert_eq!(bench.decide(), 0);
+    let row = GroupRow { wanted: vec![4, 5, 6], ..bench.view.group(1).unwrap() };
+    assert_eq!(steps::without_replica(&bench.view, &row, me(4)), None);
+}
+
+#[test]
+fn the_edits_of_a_deposed_driver_fail_after_those_of_its_successor_and_after_a_drain() {
+    let mut bench = Bench::new(1, 5, 0);
+    bench.set(1, &on(&[1, 2, 3]));
+    bench.drain(1);
+    let old = placing::decide(&bench.view, &bench.presences, CLUSTER);
+    let before = bench.view.clone();
+    assert_eq!((bench.decide(), bench.apply(&old)), (1, 0));
+    let target = bench.view.group(1).unwrap().wanted[2];
+    bench.view = before;
+    bench.drain(target);
+    assert_eq!(bench.apply(&old), 0);
+}
+
+#[test]
+fn a_store_id_is_claimed_once_and_only_an_incomplete_group_begins_anew() {
+    let bench = Bench::new(1, 3, 0);
+    let Some(Step::Record(row)) = steps::without_replica(&bench.view, &on(&[1, 2, 3]), me(1)) else {
+        panic!()
+    };
+    assert_eq!((row.stage, bench.view.claimed(&row, 1)), (Stage::Complete(GROUP_ID), None));
+    assert_eq!(steps::without_replica(&bench.view, &row, me(1)), None, "the group still has its old store");
+    let row = GroupRow { seats: row.seats[1..].to_vec(), ..row };
+    assert_eq!(steps::without_replica(&bench.view, &row, me(1)), Some(Step::Join(vec![2, 3])));
+    assert_eq!(steps::without_replica(&bench.view, &row, Me { is_up: false, ..me(1) }), None);
+
+    let created = GroupRow { stage: Stage::Created(GROUP_ID), ..on(&[1, 2, 3]) };
+    let Some(Step::Record(row)) = steps::without_replica(&bench.view, &created, me(1)) else { panic!() };
+    assert_eq!(steps::without_replica(&bench.view, &row, me(1)), Some(Step::Found));
+    let twin = Held { is_open: false, ..held(&created, 2, 1) };
+    assert_eq!(steps::with_replica(&bench.view, &row, me(2), &twin), Some(Step::DropAbandoned(GROUP_ID)));
+    let other = Held { group_id: Some(ClusterId(8)), ..held(&created, 2, 1) };
+    let declines = Some(Step::Record(row.with_declined(2, true)));
+    assert_eq!(
+        steps::with_replica(&bench.view, &row, me(2), &other),
+        declines,
+        "the plan has not made that one"
+    );
+}
+
+#[test]
+fn a_voter_goes_only_when_its_successor_votes_with_the_claimed_store_and_all_have_caught_up() {
+    let mut bench = Bench::new(1, 4, 0);
+    let moving = GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3, 4]) };
+    let removable = |view: &View, row: &GroupRow, silent: u64| {
+        Retirement::of(view, row).removable(|id| id != silent, |id| id == silent)
+    };
+    assert_eq!(
+        [0, 2, 4].map(|silent| removable(&bench.view, &moving, silent)),
+        [btreeset! { 3 }, btreeset! {}, btreeset! {}]
+    );
+    let (mut learns, mut of_old_store) = (moving.clone(), moving.clone());
+    (learns.seats[3].votes, of_old_store.seats[3].store) = (false, store(99));
+    let step = steps::with_replica(&bench.view, &learns, me(1), &held(&learns, 1, 1));
+    assert_eq!(step, Some(Step::Promote(btreeset! { 4 })), "and the voter stays");
+    assert_eq!(removable(&bench.view, &of_old_store, 0), btreeset! {});
+    assert_eq!(
+        removable(&bench.view, &of_old_store, 4),
+        btreeset! { 4 },
+        "it blocks the new store of its node"
+    );
+
+    bench.set_nodes(1..=2, 0);
+    let without_place = GroupRow { wanted: vec![1, 2], ..on(&[1, 2, 3]) };
+    assert_eq!(
+        [0, 3].map(|silent| removable(&bench.view, &without_place, silent)),
+        [btreeset! {}, btreeset! { 3 }]
+    );
+}
+
+#[test]
+fn five_nodes_vote_and_a_dead_or_draining_one_gives_its_vote_to_a_learner() {
+    let mut bench = Bench::new(1, 6, 0);
+    let decide = |bench: &Bench| voters::decide(&bench.view, &bench.presences, 1);
+    bench.presences.nodes.insert(2, Presence::Silent);
+    assert_eq!(decide(&bench), None);
+    bench.presences.nodes.insert(2, Presence::Dead);
+    assert_eq!(decide(&bench), Some(btreeset! { 1, 3, 4, 5, 6 }));
+    bench.presences.nodes.insert(6, Presence::Silent);
+    assert_eq!(decide(&bench), None);
+    bench.drain(3);
+    assert_eq!(decide(&bench), Some(btreeset! { 1, 2, 4, 5 }));
+
+    bench.set_nodes(1..=6, 3);
+    bench.view.members = members(2, (1..=6).map(|id| (id, id)), &[1, 2, 3, 4]);
+    assert_eq!(decide(&bench), Some(btreeset! { 1, 2, 3, 4, 5 }));
+    bench.view.members = members(3, (1..=6).map(|id| (id, id)), &[1, 2, 3, 4, 5, 6]);
+    assert_eq!(decide(&bench), Some(btreeset! { 1, 2, 3, 4, 5 }));
+}
+
+#[test]
+fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
+    let (bench, at) =
+        (Bench::new(1, 3, 0), |minutes: u64| Timestamp::ZERO + Duration::from_secs(60 * minutes));
+    let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
+    let dead = (0..30).find(|minute| {
+        for node in silences.note(&bench.view, |id| id != 3, at(*minute)) {
+            silences.note_answers(node, *minute != 4, at(*minute));
+        }
+        silences.presences(&bench.view, at(*minute)).of(3) == Presence::Dead
+    });
+    assert_eq!(dead, Some(14));
+}
+
+#[test]
+fn the_stored_form_of_the_rows_never_changes() {
+    let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
+    assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4]);
+    let node =
+        NodeRow { store: store(2), zone: Some("a".to_owned()), may_vote: true, state: NodeState::Drained };
+    assert_eq!(codec::encode_value(&node), [2, 1, 1, b'a', 1, 2]);
+    let layout = Layout { slots: SlotMap::even(64), replicas: 3, begun_by: Some(CLUSTER) };
+    assert_eq!(codec::encode_value(&layout), [64, 0, 3, 1, 1]);
+    let mut table = PlanTable::default();
+    let change = PlanEdit::encode(&[rows::write(&table, LAYOUT, &layout)]);
+    assert_eq!(change, [1, 1, 0, 0, 0, 0, 0, 1, 5, 64, 0, 3, 1, 1]);
+    table.apply(8, &change);
+    assert_eq!(codec::encode_value(&table.rows()), [1, 0, 0, 8, 5, 64, 0, 3, 1, 1]);
+    assert_eq!(rows::marked_id(u128::MAX).to_string(), "ffffffffffffffffffff706c616e6e65");
+}
+
+#[test]
+fn a_node_with_a_useless_replica_is_passed_over_until_that_is_gone() {
+    let mut bench = Bench::new(1, 5, 0);
+    let moving = GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3]) };
+    bench.drain(3);
+    assert_eq!(steps::with_useless_replica(&bench.view, &moving, me(2)), None);
+    let Some(Step::Record(row)) = steps::with_useless_replica(&bench.view, &moving, me(4)) else { panic!() };
+    bench.set(1, &row);
+    bench.decide();
+    let row = bench.view.group(1).unwrap();
+    assert_eq!(row.wanted, [1, 2, 5]);
+    assert_eq!(
+        steps::without_replica(&bench.view, &row, me(4)),
+        Some(Step::Record(row.with_declined(4, false)))
+    );
+}
+
+#[test]
+fn a_recovered_cluster_creates_no_group_and_enters_those_that_it_has() {
+    let (mut bench, recovered) = (Bench::new(3, 3, 0), Me { cluster_id: ClusterId(2), ..me(1) });
+    let planned = GroupRow { wanted: vec![1, 2, 9], ..GroupRow::default() };
+    bench.set(1, &planned);
+    assert_eq!(placing::decide(&bench.view, &bench.presences, recovered.cluster_id), []);
+    assert_eq!(steps::without_replica(&bench.view, &planned, recovered), None);
+    let kept = Held { group_id: Some(recovered.cluster_id), ..held(&on(&[1]), 1, 1) };
+    let entered = GroupRow { stage: Stage::Complete(recovered.cluster_id), ..on(&[1]) };
+    assert_eq!(steps::with_replica(&bench.view, &planned, recovered, &kept), Some(Step::Record(entered)));
+    assert_eq!(
+        steps::with_replica(&bench.view, &planned, recovered, &Held { is_open: false, ..kept }),
+        Some(Step::Wait)
+    );
+}

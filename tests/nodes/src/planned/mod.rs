@@ -1,0 +1,67 @@
+//! Runs in which the library's plan places the groups. The operator only adds, drains, loses and replaces nodes
+//! (`tasks`), and `checks` says what the plan must do meanwhile.
+
+pub(crate) mod checks;
+pub(crate) mod tasks;
+
+use std::time::Duration;
+
+use openraft_node::{GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, PlanStatus};
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use crate::ask::ask;
+use crate::ledger::Ledger;
+use crate::scene::Scene;
+
+pub(crate) const REPLICAS: usize = 3;
+
+type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
+
+/// The plan that a seed has drawn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Planned {
+    pub(crate) groups: u16,
+    pub(crate) repair_after: Duration,
+    /// How many zones there are; 0 if the nodes name none.
+    pub(crate) zones: u64,
+}
+
+impl Planned {
+    pub(crate) fn draw(rng: &mut SmallRng) -> Self {
+        Self {
+            groups: rng.random_range(2..=8),
+            repair_after: Duration::from_secs(rng.random_range(4..15)),
+            zones: [0, 0, 2, 3][rng.random_range(0..4)],
+        }
+    }
+
+    /// A node without a zone is one of its own.
+    pub(crate) fn zone_of(&self, id: u64) -> u64 {
+        id.checked_rem(self.zones).unwrap_or(id)
+    }
+
+    pub(crate) fn give_to_node(&self, id: u64, builder: Builder) -> Builder {
+        let builder =
+            builder.plan(GroupPlan::new(self.groups, REPLICAS as u8).repair_after(self.repair_after));
+        if self.zones > 0 { builder.zone(self.zone_of(id).to_string()) } else { builder }
+    }
+}
+
+/// The plan, with all that was committed before the call.
+async fn confirmed_plan(scene: &Scene) -> Result<PlanStatus, String> {
+    let read = async |node: Node<Ledger>| {
+        node.raft_node().confirm_read(Default::default()).await.map_err(|error| error.to_string())?;
+        node.raft_node().plan().ok_or_else(|| format!("there is no plan: {:?}", node.status().waiting_for))
+    };
+    ask(&scene.cluster, scene.any_present(0), read).await
+}
+
+/// Waits for a plan that `is_right`.
+async fn until_plan(scene: &Scene, what: &str, is_right: impl Fn(&PlanStatus) -> bool) -> PlanStatus {
+    let attempt = async || {
+        let plan = confirmed_plan(scene).await?;
+        if is_right(&plan) { Ok(plan) } else { Err(format!("{plan:?}")) }
+    };
+    scene.until(format!("waiting until {what}"), attempt).await
+}

@@ -1,0 +1,238 @@
+//! What the operator of a cluster with a plan does, and what happens to its machines. Each task ends with three
+//! sound voters in every complete group.
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt;
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Node, NodeState, PlanStatus, Removal};
+
+use super::checks::{until_final, until_voters};
+use super::{REPLICAS, confirmed_plan, until_plan};
+use crate::absence::Absence;
+use crate::ask::ask;
+use crate::faults::{heal_lines, leader};
+use crate::ledger::Ledger;
+use crate::machines::{LAST_NODE, give_new_store, wipe};
+use crate::meetings::Event;
+use crate::operator::changing;
+use crate::scene::{SECOND, Scene};
+
+pub(crate) async fn carry_out(scene: &Scene, number: u64) {
+    let (id, nodes) = (scene.any_present(0), scene.members().len());
+    let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
+    let task = match scene.below(12) {
+        0..=2 if nodes > REPLICAS => ("a drain", drain(scene, id).boxed()),
+        3..=5 if nodes > REPLICAS => ("a death", die(scene, id).boxed()),
+        6 if nodes > REPLICAS => ("a long partition", partition(scene).boxed()),
+        7 if nodes > REPLICAS || may_grow => ("a removal without a drain", remove_running(scene, id).boxed()),
+        0..=9 if may_grow => ("a new node", grow(scene).boxed()),
+        _ => ("a lost disk", lose_disk(scene, id).boxed()),
+    };
+    scene.tell(format_args!("{number}: {}", task.0));
+    changing(scene, task.1).await;
+}
+
+fn has_three_voters(plan: &PlanStatus) -> bool {
+    plan.groups.iter().all(|group| !group.is_complete || group.voters.len() >= REPLICAS)
+}
+
+/// Ends all other faults, and waits until the cluster has nothing left to do.
+async fn calm_down(scene: &Scene) -> PlanStatus {
+    scene.calm_down();
+    sleep(SECOND / 2).await;
+    while !scene.members().iter().all(|id| scene.book().settled.contains(id)) {
+        sleep(SECOND / 2).await;
+    }
+    until_final(scene, &scene.members()).await
+}
+
+fn let_faults_begin(scene: &Scene) {
+    // After the last step of a run, no fault begins anyway.
+    scene.book().is_calm = false;
+}
+
+/// Does not wait until the node has its share, so the next task meets those moves.
+async fn grow(scene: &Scene) {
+    let new = scene.cluster.ids().last().map_or(1, |last| last + 1);
+    scene.tell(format_args!("node {new} joins"));
+    scene.cluster.set_joins(new, true);
+    scene.book().members.insert(new);
+    until_plan(scene, "the new node is in the plan", |plan| plan.nodes.iter().any(|node| node.id == new))
+        .await;
+    scene.book().groups.entry(0).or_default().holders.insert(new);
+}
+
+/// From now on, the operator does not ask this node.
+fn leave_out(scene: &Scene, id: u64) {
+    scene.book().groups.entry(0).or_default().holders.remove(&id);
+}
+
+async fn remove(scene: &Scene, how: Removal) {
+    let attempt =
+        || ask(&scene.cluster, scene.any_present(0), async move |node| node.raft_node().remove(how).await);
+    scene.until(format!("removing node {}", how.id), attempt).await;
+    scene.tell(format_args!("node {} is removed", how.id));
+}
+
+fn switch_off(scene: &Scene, id: u64) {
+    let mut book = scene.book();
+    book.members.remove(&id);
+    book.held.remove(&id);
+    book.settled.remove(&id);
+    drop(book);
+    scene.cluster.crash(id);
+}
+
+async fn drain(scene: &Scene, id: u64) {
+    let order = async || {
+        let progress =
+            ask(&scene.cluster, scene.any_present(0), async move |node| node.raft_node().drain(id).await)
+                .await?;
+        if progress.state == NodeState::Drained { Ok(()) } else { Err(format!("{progress:?}")) }
+    };
+    if scene.chance.one_in(4) {
+        order().await.ok();
+        sleep(scene.millis(0, 3_000)).await;
+        let cancel = async move |node: Node<Ledger>| node.raft_node().cancel_drain(id).await;
+        scene.until(format!("cancelling the drain of node {id}"), || ask(&scene.cluster, id, cancel)).await;
+        return;
+    }
+    scene.until(format!("draining node {id}"), order).await;
+    scene.tell(format_args!("node {id} is drained"));
+    scene.count(Event::Drain, 0);
+    for _ in 0..20 {
+        let list = scene.cluster.look(id, |node| node.groups().list()).unwrap_or_default();
+        // After a restart, a replica may not know yet that it was removed. But its group does.
+        let counts = |group: u64| {
+            let members = leader(scene, group).and_then(|leader| scene.metrics(leader, group));
+            members.is_some_and(|metrics| {
+                metrics.membership.membership.is_voter(&id) && metrics.vote.term >= term_of(scene, group)
+            })
+        };
+        if let Some(info) = list.iter().find(|info| info.role == "joining" || counts(info.group)) {
+            scene.fail(format!("node {id} is drained, and has a replica: {info:?}"));
+        }
+        sleep(SECOND / 10).await;
+    }
+    leave_out(scene, id);
+    remove(scene, Removal::of(id)).await;
+    switch_off(scene, id);
+}
+
+/// The highest term that a running replica of `group` has.
+fn term_of(scene: &Scene, group: u64) -> u64 {
+    scene
+        .members()
+        .into_iter()
+        .filter_map(|id| scene.metrics(id, group))
+        .map(|it| it.vote.term)
+        .max()
+        .unwrap_or(0)
+}
+
+/// One node dies, and perhaps another one after the cluster has healed. Nobody does anything meanwhile.
+async fn die(scene: &Scene, first: u64) {
+    until_plan(scene, "all groups have three voters", has_three_voters).await;
+    until_voters(scene, &scene.members(), &BTreeSet::new()).await;
+    let (mut dead, mut next) = (BTreeSet::new(), Some(first));
+    while let Some(id) = next {
+        scene.tell(format_args!("node {id} dies"));
+        dead.insert(id);
+        leave_out(scene, id);
+        scene.book().held.insert(id);
+        scene.cluster.crash(id);
+        let living = &scene.members() - &dead;
+        let is_whole = |plan: &PlanStatus| {
+            plan.groups
+                .iter()
+                .all(|group| group.is_settled && group.voters.iter().all(|id| living.contains(id)))
+        };
+        until_plan(scene, "all groups are whole again", |plan| is_whole(plan) && has_three_voters(plan))
+            .await;
+        until_voters(scene, &living, &dead).await;
+        scene.count(if dead.len() == 1 { Event::Healing } else { Event::SecondHealing }, 0);
+        next = (dead.len() == 1 && living.len() > REPLICAS).then(|| scene.any_present(0));
+    }
+    for id in dead {
+        if scene.chance.one_in(2) {
+            remove(scene, Removal::of(id)).await;
+            switch_off(scene, id);
+        } else {
+            scene.tell(format_args!("node {id} is back"));
+            scene.book().held.remove(&id);
+            scene.book().groups.entry(0).or_default().holders.insert(id);
+        }
+    }
+}
+
+/// Two nodes are cut off, or one only from the leader, for longer than a dead node may be silent. No data may move.
+async fn partition(scene: &Scene) {
+    let before = calm_down(scene).await;
+    until_voters(scene, &scene.members(), &BTreeSet::new()).await;
+    let one = leader(scene, 0).unwrap_or_else(|| scene.any_present(0));
+    let other =
+        scene.pick(scene.members().into_iter().filter(|id| *id != one)).expect("there are other nodes");
+    if scene.members().len() >= 5 && !scene.chance.one_in(3) {
+        scene.tell(format_args!("the nodes {one} and {other} are cut off for long"));
+        scene.cluster.partition(&[one, other]);
+    } else {
+        scene.tell(format_args!("the line between the nodes {one} and {other} is cut for long"));
+        scene.lines().cut(scene.cluster.address(one).ip(), scene.cluster.address(other).ip());
+    }
+    sleep(2 * scene.settings.planned.expect("the run has a plan").repair_after + 12 * SECOND).await;
+    let wanted = |plan: &PlanStatus| plan.groups.iter().map(|group| group.wanted.clone()).collect::<Vec<_>>();
+    let after = scene.until("reading the plan", || confirmed_plan(scene)).await;
+    if wanted(&after) != wanted(&before) {
+        scene.fail(format!(
+            "a partition has moved replicas from {:?} to {:?}",
+            wanted(&before),
+            wanted(&after)
+        ));
+    }
+    scene.count(Event::LongPartition, 0);
+    heal_lines(scene);
+    let_faults_begin(scene);
+}
+
+/// The node goes on running. No group may drop it before it has a successor.
+async fn remove_running(scene: &Scene, id: u64) {
+    calm_down(scene).await;
+    leave_out(scene, id);
+    scene.book().away = Some((id, Absence::CutOff(Vec::new())));
+    let mut how = Removal::of(id);
+    how.despite_groups = true;
+    remove(scene, how).await;
+    if scene.members().len() <= REPLICAS {
+        sleep(45 * SECOND).await;
+        grow(scene).await;
+    }
+    until_final(scene, &scene.present(0)).await;
+    scene.count(Event::RemovalWithoutDrain, 0);
+    scene.book().away = None;
+    switch_off(scene, id);
+    let_faults_begin(scene);
+}
+
+/// This may also happen while the groups are created, or move.
+async fn lose_disk(scene: &Scene, id: u64) {
+    until_voters(scene, &scene.members(), &BTreeSet::new()).await;
+    let plan = until_plan(scene, "all groups have three voters", has_three_voters).await;
+    let store =
+        async || scene.cluster.look(id, |node| node.status().store_id).map_err(|down| down.to_string());
+    let old_store = scene.until("asking for the store", store).await;
+    scene.book().damaged.insert(id);
+    scene.book().has_void_replicas = true;
+    wipe(scene, id);
+    if plan.groups.iter().any(|group| !group.is_settled) {
+        scene.count(Event::DiskLostInAMove, 0);
+    }
+    sleep(scene.millis(0, 6_000)).await;
+    give_new_store(scene, id, &old_store).await;
+    let is_whole =
+        |plan: &PlanStatus| has_three_voters(plan) && plan.groups.iter().all(|group| group.is_settled);
+    until_plan(scene, "all groups are whole again", is_whole).await;
+    let mut book = scene.book();
+    book.damaged.remove(&id);
+    book.has_void_replicas = false;
+}

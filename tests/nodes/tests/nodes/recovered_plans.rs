@@ -1,0 +1,95 @@
+//! What a plan does after its cluster was recovered from one directory.
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Consistency, GroupPlan, NodeState, PlanStatus, RecoveryError, Survivor};
+
+use crate::plans::{check, fill, groups_on, settled, start};
+use crate::{Cluster, SECOND, file};
+
+/// A cluster with a value in each group. All its nodes have lost power. Also returns the groups of node 1.
+async fn stopped(nodes: u64, groups: u16) -> (Cluster, Vec<u64>) {
+    let cluster = start(nodes, GroupPlan::new(groups, 3).repair_after(5 * SECOND), false).await;
+    fill(&cluster.client(), 1..=groups.into()).await;
+    let kept = groups_on(&settled(&cluster, 1, |_| true).await, 1);
+    (1..=nodes).for_each(|id| cluster.crash(id));
+    (cluster, kept)
+}
+
+async fn recover(cluster: &Cluster) -> Result<(), RecoveryError> {
+    let recover = async {
+        Survivor::open(Cluster::DIRECTORY).await?.prepare(None, Vec::new()).await?.carry_out().await
+    };
+    cluster.machine(1).start().run(recover).await.unwrap()?;
+    cluster.restart(1).await.unwrap();
+    Ok(())
+}
+
+fn plan(cluster: &Cluster) -> Option<PlanStatus> {
+    cluster.look(1, |node| node.raft_node().plan()).unwrap()
+}
+
+async fn until(cluster: &Cluster, is_right: impl Fn(&PlanStatus) -> bool) {
+    let end = cluster.world().age() + 120 * SECOND;
+    while !plan(cluster).is_some_and(|plan| is_right(&plan)) {
+        assert!(cluster.world().age() < end, "{:?}", plan(cluster));
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_kept_groups_grow_again_and_the_lost_ones_hinder_no_drain_and_no_repair() {
+    let (cluster, kept) = stopped(5, 5).await;
+    recover(&cluster).await.unwrap();
+    for id in 2..=5 {
+        cluster.machine(id).disk().remove(Cluster::DIRECTORY.as_ref());
+        cluster.join(id).await.unwrap();
+    }
+    let are_whole_without = |plan: &PlanStatus, gone: &[u64]| {
+        let mut groups = kept.iter().map(|group| &plan.groups[*group as usize - 1]);
+        groups
+            .all(|it| it.is_settled && it.voters.len() == 3 && it.voters.iter().all(|id| !gone.contains(id)))
+    };
+    until(&cluster, |plan| are_whole_without(plan, &[]) && plan.nodes.len() == 5).await;
+    cluster.on(1, async |node| node.raft_node().drain(2).await).await.unwrap().unwrap();
+    until(&cluster, |plan| plan.nodes[1].state == NodeState::Drained).await;
+    cluster.on(1, async |node| node.raft_node().cancel_drain(2).await).await.unwrap().unwrap();
+    until(&cluster, |plan| are_whole_without(plan, &[]) && !groups_on(plan, 2).is_empty()).await;
+    sleep(5 * SECOND).await;
+    for gone in [&[2][..], &[2, 3]] {
+        gone.iter().for_each(|id| cluster.crash(*id));
+        until(&cluster, |plan| are_whole_without(plan, gone)).await;
+    }
+    check(&cluster.client_of([4, 5]), kept).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_cuts_the_group_0_keeps_the_plan_and_makes_no_group_anew() {
+    let (cluster, kept) = stopped(5, 5).await;
+    let (machine, segment) = (cluster.machine(1), file("log/00000001.segment"));
+    let (image, blocks) =
+        (machine.disk().copy(Cluster::DIRECTORY.as_ref()).unwrap(), machine.disk().used_blocks(&segment));
+    let mut older = 0;
+    for (block, bit) in
+        blocks.iter().take(2).flat_map(|block| (0..8).map(move |at| (*block, 800 + at * 4_016)))
+    {
+        cluster.crash(1);
+        machine.disk().put(Cluster::DIRECTORY.as_ref(), &image);
+        machine.disk().flip_bit(&segment, block, bit);
+        if recover(&cluster).await.is_err() {
+            continue;
+        }
+        let raise = async |node: openraft_node::Node<_>| node.raft_node().raise_version(None).await;
+        cluster.on(1, raise).await.unwrap().unwrap();
+        until(&cluster, |_| true).await;
+        sleep(45 * SECOND).await;
+        let plan = plan(&cluster).unwrap();
+        for group in (1..=5).filter(|group| !kept.contains(group)) {
+            older += usize::from(!plan.groups[group as usize - 1].is_complete);
+            let read =
+                cluster.client_of([1]).group(group).within(SECOND).read(0, Consistency::Linearizable).await;
+            assert!(read.is_err(), "bit {bit} of block {block}: the group {group} serves: {read:?}");
+        }
+        assert!(groups_on(&plan, 1).len() + 1 >= kept.len(), "one bit costs one group at most: {plan:?}");
+    }
+    assert!(older > 0, "no recovery has cut the plan");
+}
