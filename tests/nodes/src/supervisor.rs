@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_adapters::simulation::{DiskCounts, sleep};
+use openraft_node::GroupInfo;
 
 use crate::absence::Absence;
 use crate::meetings::{During, Event};
@@ -65,7 +66,7 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     // A store also asks how much room there is.
     let was_full = was_full || scene.book().lasting.get(&During::FullDisk) >= Some(&unit.started);
     let failed_group =
-        scene.cluster.look(id, |node| node.groups().list().into_iter().find(|info| info.role == "failed"));
+        scene.cluster.look(id, |node| node.groups().list().into_iter().find(has_failed_in_group));
     let cause = match failed_group {
         Ok(info) => info
             .map(|info| format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)),
@@ -94,4 +95,9 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
         (unit.at_start, unit.started, unit.due) = (counts, scene.now(), None);
         scene.cluster.launch(id);
     }
+}
+
+/// An operator's order has stopped a replica that is halted.
+fn has_failed_in_group(info: &GroupInfo) -> bool {
+    info.role == "failed" && !info.waiting_for.contains("stopped for the recovery of its group")
 }
