@@ -17,6 +17,7 @@
 //!   [`codec`]: their stored form.
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
+//! - `recovery`: ends the log of a replica with a membership of itself alone.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
@@ -32,6 +33,8 @@ mod entries;
 mod error;
 pub mod memory;
 mod plan;
+#[doc(hidden)]
+pub mod recovery;
 mod runtime;
 mod sessions;
 #[cfg(feature = "testing")]

@@ -19,6 +19,8 @@ pub const CLUSTER_PATH: &str = "/node/v1/cluster";
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
 /// The plan of groups.
 pub const PLAN_PATH: &str = "/node/v1/plan";
+/// Looks at groups that have lost their majority, and recovers them.
+pub const RECOVER_GROUPS_PATH: &str = "/node/v1/recover-groups";
 /// A member: this path, then the id of the node.
 pub const MEMBERS_PATH: &str = "/node/v1/members/";
 /// Transfers the leadership.
@@ -44,6 +46,9 @@ pub const POSTCARD: &str = "application/octet-stream";
 pub const LEADER_HEADER: &str = "openraft-leader";
 /// The group that has answered, unless it is the group 0.
 pub const GROUP_HEADER: &str = "openraft-group";
+/// The id of the planned group that has answered. A client sends the last one that it has got, so that no replica
+/// serves it whose id a recovery has replaced.
+pub const GROUP_ID_HEADER: &str = "openraft-group-id";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status

@@ -14,7 +14,7 @@ use openraft_network_http::{Dialer, Tls};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Code, Effect, ErrorBody, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use crate::api::{Code, Effect, ErrorBody, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
 use crate::attempts::{self, Attempts, Next, Sent};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use crate::routes::{Route, Routes};
@@ -443,6 +443,8 @@ impl<A: Protocol> Client<A> {
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
+        let id = self.route.id.lock().clone();
+        let request = id.iter().fold(request, |request, id| request.header(GROUP_ID_HEADER, id.clone()));
         let has_others = self.route.targets.addresses().iter().any(|other| *other != target);
         let is_short = tries.may_repeat && tries.unanswered < SHORT_TRIES && has_others;
         let answer = self.routes.suspects.ask(&self.exchange, &target, request, left, is_short).await;
@@ -454,6 +456,7 @@ impl<A: Protocol> Client<A> {
                     self.route.targets.leads(leader, self.env().now());
                 }
                 if answer.status.is_success() {
+                    self.route.note_id(id.as_ref(), answer.headers.get(GROUP_ID_HEADER));
                     return Ok(answer.body);
                 }
                 if let Some(mut error) = refusal(&target, &answer) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 
 use crate::SlotMap;
@@ -24,6 +25,8 @@ pub(crate) struct Route {
     pub(crate) group: u64,
     pub(crate) targets: Targets,
     pub(crate) sessions: Sessions,
+    /// The last [id](crate::api::GROUP_ID_HEADER) that a node has told.
+    pub(crate) id: Mutex<Option<HeaderValue>>,
 }
 
 impl Routes {
@@ -36,13 +39,28 @@ impl Routes {
     }
 
     pub(crate) fn of(&self, group: u64) -> Arc<Route> {
-        let new =
-            || Route { group, targets: Targets::new(self.addresses.clone()), sessions: Sessions::default() };
+        let new = || Route {
+            group,
+            targets: Targets::new(self.addresses.clone()),
+            sessions: Sessions::default(),
+            id: Mutex::default(),
+        };
         self.groups.lock().entry(group).or_insert_with(|| Arc::new(new())).clone()
     }
 }
 
 impl Route {
+    /// A node has answered with the id `told` to a request with the id `sent`. A late answer changes nothing.
+    pub(crate) fn note_id(&self, sent: Option<&HeaderValue>, told: Option<&HeaderValue>) {
+        if let Some(told) = told.filter(|told| Some(*told) != sent) {
+            let mut id = self.id.lock();
+            if id.as_ref() == sent {
+                // A copy, because the value shares the buffer of its connection.
+                *id = HeaderValue::from_bytes(told.as_bytes()).ok();
+            }
+        }
+    }
+
     /// The whole path of `call`, which may have a query. The group 0 is not named, because release 0.2.0 refuses
     /// that.
     pub(crate) fn path(&self, call: &str, slot: Option<u16>) -> String {

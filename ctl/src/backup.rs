@@ -16,6 +16,7 @@ use crate::groups::groups_of;
 use crate::http::Call;
 use crate::options::{BackupOptions, ClusterOptions, RestoreOptions};
 use crate::progress::Progress;
+use crate::status::{answering, is_of_an_earlier_release};
 use crate::wire;
 
 /// How long an endpoint may take to list its groups.
@@ -34,24 +35,35 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }
 
-/// Fails if an endpoint has groups. A node of release 0.2.0 would give a backup without them.
+/// Fails if an endpoint has groups and one runs release 0.2.0, which would give a backup without them.
 async fn refuse_groups(cluster: &ClusterOptions) -> Result<(), Failure> {
     let client = cluster.client()?;
-    client.look_up_all().await;
+    let statuses = answering(&client).await;
+    let says = |endpoint: &String, is_earlier: bool| {
+        let mut of_endpoint = statuses.iter().filter(|(asked, _)| asked == endpoint);
+        of_endpoint
+            .any(|(_, status)| status.as_ref().is_ok_and(|it| is_of_an_earlier_release(it) == is_earlier))
+    };
+    if client.endpoints().iter().all(|endpoint| says(endpoint, false)) {
+        return Ok(());
+    }
     let asked =
         client.endpoints().iter().map(|endpoint| timeout(GROUPS_WITHIN, groups_of(&client, endpoint)));
-    for (endpoint, answer) in client.endpoints().iter().zip(join_all(asked).await) {
-        if let Ok(Ok(groups)) = answer
-            && let Some(first) = groups.first()
-        {
-            return Err(Failure::error(format!(
-                "the cluster has groups ({endpoint} has the group {}), and a backup has only the group 0: docs/backup.md says \
-                 how to copy the directories instead",
-                first.group
-            )));
-        }
+    let lists = client.endpoints().iter().zip(join_all(asked).await);
+    let lists: Vec<_> =
+        lists.map(|(endpoint, answer)| (endpoint, answer.ok().and_then(Result::ok))).collect();
+    // A node that runs and does not name its release may have that one.
+    let earlier = lists
+        .iter()
+        .find(|(endpoint, list)| says(endpoint, true) || list.is_some() && !says(endpoint, false));
+    let holder = lists.iter().find_map(|(endpoint, list)| Some((endpoint, list.as_ref()?.first()?.group)));
+    match earlier.zip(holder) {
+        None => Ok(()),
+        Some(((earlier, _), (endpoint, group))) => Err(Failure::error(format!(
+            "the cluster has groups ({endpoint} has the group {group}), and a backup from {earlier} would have only the group 0: \
+             upgrade that node first"
+        ))),
     }
-    Ok(())
 }
 
 /// The only node of a new cluster, which was restored.
@@ -110,18 +122,33 @@ struct BackupSummary<'a> {
     cluster: &'a str,
     last_log_index: u64,
     bytes: u64,
+    #[serde(skip_serializing_if = "<[u64]>::is_empty")]
+    groups: &'a [u64],
 }
 
 impl<'a> BackupSummary<'a> {
-    fn of(Backup { file, cluster, last_log_id, bytes, .. }: &'a Backup) -> Self {
-        Self { file: file.display().to_string(), cluster, last_log_index: last_log_id.index, bytes: *bytes }
+    fn of(Backup { file, cluster, last_log_id, bytes, groups, .. }: &'a Backup) -> Self {
+        Self {
+            file: file.display().to_string(),
+            cluster,
+            last_log_index: last_log_id.index,
+            bytes: *bytes,
+            groups,
+        }
     }
 }
 
 fn describe(backup: &Backup) -> String {
-    let Backup { file, cluster, last_log_id, bytes, .. } = backup;
+    let Backup { file, cluster, last_log_id, bytes, groups, .. } = backup;
+    let of_groups = match groups.len() {
+        0 => String::new(),
+        count => format!(
+            "Groups besides the group 0: {count}. Each was saved at a moment of its own, so the\n\
+             file is no single instant across groups.\n"
+        ),
+    };
     format!(
-        "{}: the cluster {cluster:?} up to log index {}, {bytes} bytes\n",
+        "{}: the cluster {cluster:?} up to log index {}, {bytes} bytes\n{of_groups}",
         file.display(),
         last_log_id.index
     )

@@ -48,7 +48,7 @@ pub enum Command {
     /// backup began. It has a checksum, and replaces an earlier file only when it is complete. Its content is
     /// a snapshot of the application, which other programs cannot read.
     ///
-    /// It is refused if the cluster has groups. Only its owner can read the file.
+    /// It has all groups, each from a moment of its own, and fails if one is missing. Only its owner can read the file.
     Backup(BackupOptions),
     /// Check a backup, or make a new cluster from it.
     ///

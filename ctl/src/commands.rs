@@ -10,28 +10,33 @@ use crate::discard::{self, DiscardOptions};
 use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::options::{HealthOptions, MemberCommand, RaiseOptions};
+use crate::options::{HealthOptions, MemberCommand, RaiseOptions, RecoverOptions};
+use crate::recover_groups::{self, RecoverGroupsOptions};
 use crate::replace::{self, ReplaceOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::{Command, Program, doctor, members, orders, recover};
 
 const WHOLE_CLUSTER: &str = "whole_cluster";
+const STRICT: &str = "strict";
+const COMBINE: &str = "combine";
 const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `discard`, `drain`, `require-token`, `member replace`,
-/// `member remove --despite-groups`, `raise-version --app` and `health --cluster`.
+/// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `require-token`,
+/// `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app` and `health --cluster`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
 
 #[derive(Debug)]
 enum ParsedCommand {
-    ClusterHealth(HealthOptions),
+    ClusterHealth(HealthOptions, Scope),
     RemoveDespiteGroups(MemberCommand),
     RaiseAppVersion(RaiseOptions),
     Replace(ReplaceOptions),
     Discard(DiscardOptions),
     Drain(DrainOptions),
+    RecoverGroups(RecoverGroupsOptions),
+    Combine(RecoverOptions),
     RequireToken(RequireTokenOptions),
     Other(Command),
 }
@@ -43,7 +48,7 @@ impl Commands {
     /// Why it was not done, or not with certainty.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
         match self.0 {
-            ParsedCommand::ClusterHealth(options) => health::check(options, Scope::Cluster).await,
+            ParsedCommand::ClusterHealth(options, scope) => health::check(options, scope).await,
             ParsedCommand::RemoveDespiteGroups(command) => {
                 members::run(command, members::Groups::Ignore).await
             }
@@ -51,6 +56,8 @@ impl Commands {
             ParsedCommand::Replace(options) => replace::replace(options).await,
             ParsedCommand::Discard(options) => discard::discard(options).await,
             ParsedCommand::Drain(options) => drain::drain(options).await,
+            ParsedCommand::RecoverGroups(options) => recover_groups::recover_groups(options).await,
+            ParsedCommand::Combine(options) => recover::combine(options, None).await,
             ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
             ParsedCommand::Other(command) => command.run(program).await,
         }
@@ -67,6 +74,7 @@ impl Commands {
             ParsedCommand::Other(Command::Recover(options)) => {
                 recover::run(program.name, options, Some(opener)).await
             }
+            ParsedCommand::Combine(options) => recover::combine(options, Some(opener)).await,
             other => Self(other).run(program).await,
         }
     }
@@ -88,9 +96,16 @@ fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::
 
 fn with_additions(program: clap::Command) -> clap::Command {
     let program = program.subcommand(require_token::command()).subcommand(drain::command());
+    let program = change(program.subcommand(recover_groups::command()), "recover", |recover| {
+        let help = "With --new-cluster: take each group from the directory that has most of it. Only one directory is changed";
+        recover.arg(flag(COMBINE, "combine", help).requires("new_cluster").conflicts_with("fill_from"))
+    });
     let program = change(program, "health", |health| {
-        let help = "Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
-        health.arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
+        let help = "Give a verdict on the whole cluster. Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
+        let strict = "With --cluster: also fail while a member is silent, a group has too few replicas, or replicas move";
+        health
+            .arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
+            .arg(flag(STRICT, "strict", strict).requires(WHOLE_CLUSTER))
     });
     let program = change(program, "raise-version", |raise| {
         raise.arg(flag(
@@ -126,7 +141,8 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        ["discard", drain::NAME, require_token::NAME].contains(&name) || Command::has_subcommand(name)
+        ["discard", drain::NAME, recover_groups::NAME, require_token::NAME].contains(&name)
+            || Command::has_subcommand(name)
     }
 }
 
@@ -143,6 +159,10 @@ impl FromArgMatches for Commands {
         if let Some(drain) = matches_of(matches, &[drain::NAME]) {
             return DrainOptions::from_arg_matches(drain).map(|options| Self(ParsedCommand::Drain(options)));
         }
+        if let Some(recover) = matches_of(matches, &[recover_groups::NAME]) {
+            return RecoverGroupsOptions::from_arg_matches(recover)
+                .map(|it| Self(ParsedCommand::RecoverGroups(it)));
+        }
         if let Some(require) = matches_of(matches, &[require_token::NAME]) {
             return RequireTokenOptions::from_arg_matches(require)
                 .map(|options| Self(ParsedCommand::RequireToken(options)));
@@ -151,7 +171,8 @@ impl FromArgMatches for Commands {
             |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));
         Ok(Self(match Command::from_arg_matches(matches)? {
             Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) => {
-                ParsedCommand::ClusterHealth(options)
+                let scope = if is_set(&["health"], STRICT) { Scope::WholeCluster } else { Scope::Cluster };
+                ParsedCommand::ClusterHealth(options, scope)
             }
             Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
                 ParsedCommand::RemoveDespiteGroups(command)
@@ -159,6 +180,7 @@ impl FromArgMatches for Commands {
             Command::RaiseVersion(options) if is_set(&["raise-version"], OF_APP) => {
                 ParsedCommand::RaiseAppVersion(options)
             }
+            Command::Recover(options) if is_set(&["recover"], COMBINE) => ParsedCommand::Combine(options),
             command => ParsedCommand::Other(command),
         }))
     }

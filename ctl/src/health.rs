@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use http::Method;
-use openraft_node::GroupsHealth;
+use openraft_node::{GroupsHealth, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +33,8 @@ pub(crate) enum Scope {
     Endpoints,
     /// The groups of all members too.
     Cluster,
+    /// They must also have all their replicas, and none may move.
+    WholeCluster,
 }
 
 /// Whether an endpoint is healthy.
@@ -68,10 +70,18 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     }
     check_one_cluster(&found)?;
     let groups = match scope {
-        Scope::Cluster => check_groups(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await,
+        Scope::Cluster | Scope::WholeCluster => {
+            match settled(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
+                Ok((health, lasting)) => {
+                    options.output.show(&health, fitted(verdict(&health)))?;
+                    check_groups(&health, lasting, scope)
+                }
+                Err(reason) => Err(reason),
+            }
+        }
         Scope::Endpoints if options.live => Ok(()),
         Scope::Endpoints => {
-            warn_of_groups(&client, &found).await;
+            warn_of(&groups_health(&client, &found, WARNING_TIMEOUT).await.unwrap_or_default());
             Ok(())
         }
     };
@@ -115,28 +125,71 @@ async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Re
     Err("no endpoint tells the state of the groups; only members of release 0.3.0 or later do".to_owned())
 }
 
-/// Prints what is wrong with the groups now, on standard error.
-pub(crate) async fn warn_of_groups(client: &Client, found: &[Found]) {
-    for fault in groups_health(client, found, WARNING_TIMEOUT).await.unwrap_or_default().faults() {
-        eprint!("{}", fitted(format!("warning: {fault}\n")));
-    }
+fn verdict(health: &GroupsHealth) -> String {
+    health.verdict.map(|_| format!("{}\n", health.summary)).unwrap_or_default()
 }
 
-/// Looks at the groups until each has shown a leader. An error names those that have shown none for
-/// [`MAX_LEADERLESS`], and the nodes that take no part.
-async fn check_groups(look: impl AsyncFn() -> Result<GroupsHealth, String>) -> Result<(), String> {
+fn warn_of(health: &GroupsHealth) {
+    health.faults().iter().for_each(|fault| eprint!("{}", fitted(format!("warning: {fault}\n"))));
+}
+
+/// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.
+pub(crate) async fn verdict_on_groups(client: &Client, found: &[Found]) -> String {
+    let health = health_soon(client, found).await;
+    warn_of(&health);
+    if health.groups > 0 { verdict(&health) } else { String::new() }
+}
+
+/// The same without the warnings.
+pub(crate) async fn verdict_now(client: &Client, found: &[Found]) -> String {
+    Some(health_soon(client, found).await)
+        .filter(|it| it.groups > 0)
+        .as_ref()
+        .map(verdict)
+        .unwrap_or_default()
+}
+
+async fn health_soon(client: &Client, found: &[Found]) -> GroupsHealth {
+    let mut health = groups_health(client, found, WARNING_TIMEOUT).await.unwrap_or_default();
+    // A member may only be slow, unless it is one of the endpoints that have given no status.
+    let failed = found.iter().filter(|(_, status)| status.is_err()).count();
+    if health.verdict.is_none() || (health.groups > 0 && health.silent.len() > failed) {
+        health = groups_health(client, found, CHECK_TIMEOUT).await.unwrap_or(health);
+    }
+    health
+}
+
+/// Looks at the groups until each has shown a leader, for [`MAX_LEADERLESS`] at most. Returns the last look, and the
+/// groups that have shown none.
+async fn settled(
+    look: impl AsyncFn() -> Result<GroupsHealth, String>,
+) -> Result<(GroupsHealth, Vec<u64>), String> {
     let mut health = look().await?;
-    let end = Instant::now() + MAX_LEADERLESS;
-    while !health.leaderless.is_empty() && Instant::now() < end {
+    let (mut lasting, end) = (health.leaderless.clone(), Instant::now() + MAX_LEADERLESS);
+    while !lasting.is_empty() && Instant::now() < end {
         sleep(PAUSE).await;
-        let before = std::mem::replace(&mut health, look().await?).leaderless;
-        health.leaderless.retain(|group| before.binary_search(group).is_ok());
+        health = look().await?;
+        lasting.retain(|group| health.leaderless.binary_search(group).is_ok());
     }
+    Ok((health, lasting))
+}
+
+/// An error names the groups that have had no leader for long, which are `lasting`, and the nodes that take no part.
+fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope) -> Result<(), String> {
     for id in &health.silent {
-        eprintln!("warning: node {id} does not answer; groups that only it has are not known");
+        eprintln!("warning: node {id} does not answer; groups outside a plan that only it has are not known");
     }
-    let faults = health.faults();
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
+    let mut lasted = health.clone();
+    lasted.leaderless = lasting;
+    let is_whole =
+        health.verdict == Some(Verdict::Healthy) && health.moving.is_empty() && health.silent.is_empty();
+    match lasted.faults() {
+        faults if !faults.is_empty() => Err(faults.join("; ")),
+        _ if scope == Scope::WholeCluster && !is_whole => {
+            Err("not all members answer, or not all groups are whole and in their places".to_owned())
+        }
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -152,7 +205,8 @@ mod tests {
             health.leaderless = now.map(|(group, _)| *group).collect();
             Ok(health)
         };
-        check_groups(look).await
+        let (health, lasting) = settled(look).await?;
+        check_groups(&health, lasting, Scope::Cluster)
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,8 @@
-//! The input of a command that reads all of it before it begins.
+//! The input of a command that reads all of it before it begins. `text` reads the encodings in which people save
+//! files, and `records` the fields of CSV.
+
+pub mod records;
+pub mod text;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,6 +11,24 @@ use std::path::Path;
 use clap::Args;
 
 use crate::exit::Failure;
+
+/// What is wrong with a line of the input.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {reason}")]
+#[non_exhaustive]
+pub struct LineError {
+    /// Counted from 1.
+    pub line: usize,
+    /// What is wrong, and what to do.
+    pub reason: String,
+}
+
+impl LineError {
+    /// The error in this line.
+    pub fn new(line: usize, reason: impl Into<String>) -> Self {
+        Self { line, reason: reason.into() }
+    }
+}
 
 /// The limit for an input that is read into memory as a whole.
 #[derive(Args, Clone, Copy, Debug)]

@@ -96,6 +96,7 @@ mod program;
 pub mod progress;
 #[doc(hidden)]
 pub mod recover;
+mod recover_groups;
 mod replace;
 mod require_token;
 pub mod serve;

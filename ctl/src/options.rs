@@ -107,7 +107,7 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "DIR", requires = "new_cluster")]
     pub(crate) fill_from: Vec<PathBuf>,
     /// Whether the program keeps its snapshots outside the store, so that it is no damage if there are none.
-    /// By default, --new-cluster assumes this of a directory without any snapshot.
+    /// By default, --new-cluster assumes this of a single directory without any snapshot.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) own_snapshots: Option<bool>,
 }

@@ -2,11 +2,12 @@
 
 mod advice;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 
-use openraft_node::{Comparison, Recovery, RecoveryError, StateOpener, Survivor};
+use openraft_node::{Combination, Comparison, Recovery, RecoveryError, StateOpener, Survivor};
 use serde_json::json;
 
 use self::advice::{Command, advice};
@@ -38,7 +39,8 @@ pub(crate) async fn run(
         (false, _) => look(program, &options, opener).await,
         (true, [dir]) => make_new_cluster(dir, &options, opener).await,
         (true, _) => Err(Failure::Usage(
-            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it"
+            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
+             --combine takes each group from its best directory"
                 .to_owned(),
         )),
     }
@@ -139,9 +141,33 @@ async fn make_new_cluster(
     let assumed =
         options.own_snapshots.is_none() && sources.is_empty() && has_purged_without_snapshots(&survivor);
     let survivor = if assumed { survivor.with_own_snapshots() } else { survivor };
-    let (id, groups) = (survivor.id, survivor.examination.groups.len());
+    let has_groups = survivor.examination.groups.len() > 1;
     let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
-    let announced = if assumed { OWN_SNAPSHOTS } else { "" }.to_owned() + &announce(dir, &recovery);
+    carry_out(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
+}
+
+/// Makes a new cluster from all directories, with each group from the one that has most of it.
+pub(crate) async fn combine(options: RecoverOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
+    let mut survivors = Vec::new();
+    for dir in &options.dirs {
+        survivors.push(open(dir, &options, opener).await?);
+    }
+    let combination = Combination::of(&survivors).map_err(failure)?;
+    let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
+    let (first, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
+    carry_out(recovery, &first, has_groups, Some(&combination), &options).await
+}
+
+/// Says `first` and what will be changed, and then changes it.
+async fn carry_out(
+    recovery: Recovery,
+    first: &str,
+    has_groups: bool,
+    combination: Option<&Combination>,
+    options: &RecoverOptions,
+) -> Result<(), Failure> {
+    let (id, dir) = (recovery.id, &recovery.dir.clone());
+    let announced = first.to_owned() + &announce(dir, &recovery);
     if options.output.json {
         // Standard output has one object, when all is done. The terminal may be gone.
         let _ = std::io::stderr().write_all(announced.as_bytes());
@@ -151,10 +177,16 @@ async fn make_new_cluster(
     let Recovery { address, last_log_id, changes, copy, .. } = &recovery;
     let last = last_log_id.map_or(0, |last| last.index);
     let copy = copy.as_ref().map(|copy| copy.display().to_string());
-    let result =
+    let mut result =
         json!({ "node": id, "address": address, "last_log_index": last, "changes": changes, "copy": copy });
-    let of_groups = if groups > 1 {
-        "It leads its other groups alone too. Groups that only other nodes had are lost.\n"
+    if let Some(Combination { groups, losses, cautions, .. }) = combination {
+        let groups: BTreeMap<_, _> =
+            groups.iter().map(|(group, from)| (group, from.display().to_string())).collect();
+        result["combination"] = json!({ "dir": dir.display().to_string(), "groups": groups, "losses": losses, "cautions": cautions });
+    }
+    let of_groups = if has_groups {
+        "It leads its other groups alone too. Groups that only other nodes had are lost.\n\
+         With a plan, `recover-groups` then names them, and can let them begin empty.\n"
     } else {
         ""
     };

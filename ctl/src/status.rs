@@ -91,8 +91,8 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         }));
     }
     check_one_cluster(&found)?;
-    health::warn_of_groups(&client, &found).await;
-    Ok(())
+    let verdict = health::verdict_on_groups(&client, &found).await;
+    if options.output.json { Ok(()) } else { say(fitted(verdict)) }
 }
 
 /// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
@@ -183,7 +183,8 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
         let text =
             Table::default().lines(&found) + &table::releases(&found) + &table::version(program, &found);
         let apart = check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        say(format!("{begin}{}\n", fitted(text + &apart)))?;
+        let verdict = health::verdict_now(&client, &found).await;
+        say(format!("{begin}{}\n", fitted(text + &apart + &verdict)))?;
     }
 }
 

@@ -305,10 +305,19 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     }
     assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain` first"));
     assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is no member"));
+    let saved = done(&endpoints, &["backup", &dir.path().join("state").display().to_string()]).await;
+    assert!(saved.contains("group 0: 6") && saved.contains("no single instant"), "{saved}");
     assert!(
-        failed(&endpoints, &["backup", &dir.path().join("state").display().to_string()])
+        done(&endpoints, &["status"]).await.contains("the cluster is healthy: it bears no further failure")
+    );
+    assert_eq!(
+        done(&endpoints, &["recover-groups"]).await,
+        "No group needs a recovery. Nothing was changed.\n"
+    );
+    assert!(
+        failed(&endpoints, &["recover-groups", "7", "--accept-loss"])
             .await
-            .contains("the cluster has groups")
+            .contains("the plan does not have it")
     );
     assert_eq!(
         done(&endpoints, &["drain", "3"]).await,

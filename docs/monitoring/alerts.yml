@@ -34,6 +34,21 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
+      # Only a node that has a leader in the group 0 counts: one that is cut off sees all groups without one.
+      - alert: RaftClusterGroupsDown
+        expr: min by (job) (raft_cluster_groups{state="without_leader"} and on (job, instance) raft_leader > 0) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} groups of {{ $labels.job }} have no leader"
+      - alert: RaftClusterDegraded
+        expr: min by (job) (raft_cluster_groups{state="too_few_replicas"} and on (job, instance) raft_leader > 0) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} groups of {{ $labels.job }} have too few replicas"
       - alert: RaftGroupFailed
         expr: raft_groups_failed > 0
         for: 2m

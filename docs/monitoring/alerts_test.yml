@@ -100,6 +100,22 @@ tests:
           - { labels: '{alertname="RaftStateLarge", job="large"}', value: 1 }
           - { labels: '{alertname="RaftStateLost", job="lost"}', value: 1 }
 
+  - name: the verdict of a node that is cut off does not count
+    interval: 1m
+    input_series:
+      - { series: 'raft_leader{job="down", instance="a"}', values: 1+0x40 }
+      - { series: 'raft_cluster_groups{job="down", instance="a", state="without_leader"}', values: 2+0x40 }
+      - { series: 'raft_leader{job="thin", instance="a"}', values: 1+0x40 }
+      - { series: 'raft_cluster_groups{job="thin", instance="a", state="too_few_replicas"}', values: 2+0x40 }
+      - { series: 'raft_leader{job="cut", instance="a"}', values: 0+0x40 }
+      - { series: 'raft_cluster_groups{job="cut", instance="a", state="without_leader"}', values: 9+0x40 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~"RaftCluster.*"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="RaftClusterGroupsDown", job="down"}', value: 1 }
+          - { labels: '{alertname="RaftClusterDegraded", job="thin"}', value: 1 }
+
   - name: a replica that has failed is a warning, also if its group has a leader
     interval: 1m
     input_series:

@@ -100,7 +100,7 @@
 //!   - `founding`: a new group, if no other node has it. `joining`: a new replica. `creation`: both, from a
 //!     list of nodes.
 //!   - `leaving`: gives up a replica with the leader's consent. `discarding`: without it.
-//!   - `assigned`: replicas whose ids a plan has recorded before.
+//!   - `assigned`: replicas whose ids a plan has recorded before. `halting`: the steps in the recovery of a group.
 //! - `upkeep`: what the node does by itself.
 //!   - `round`: one pass of a task. `survey`: which groups need which upkeep.
 //!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that were not told.
@@ -125,6 +125,7 @@ mod table;
 mod upkeep;
 
 pub use error::{GroupError, MultiError};
+pub use lifecycle::halting::HaltedReplica;
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};
 pub use parts::{Admits, MultiNetwork, MultiParts, OnStart, REST_MS, StateMachines};

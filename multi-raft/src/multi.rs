@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use openraft_adapters::{RaftLogStorage, RaftTypeConfig, SnapshotStore};
+use openraft_adapters::{LogIdOf, RaftLogStorage, RaftTypeConfig, SnapshotStore};
 use openraft_core::Raft;
 use openraft_engine::{ClusterId, StoreId};
 
@@ -14,6 +14,7 @@ use crate::concurrent::for_each;
 use crate::error::{GroupError, MultiError};
 use crate::handler::GroupRequestHandler;
 use crate::lifecycle::founding::Founder;
+use crate::lifecycle::halting::{self, HaltedReplica};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
@@ -256,6 +257,44 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         {
             excluded::check_member(&self.inner, &running, running.others()).await;
         }
+    }
+
+    /// Stops this node's replica of the group with the id `group_id` **for good**, also over restarts, and reads its
+    /// log and its snapshot. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
+    /// This is the first step in the recovery of a group, and may be repeated.
+    ///
+    /// # Errors
+    /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Failed`] if the stop is not
+    /// durable, or the data cannot be read.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is halted anyway.
+    pub async fn halt(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError> {
+        halting::halt(&self.inner, group, group_id).await
+    }
+
+    /// This node's replica of a group, if it is halted.
+    pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
+        self.inner.lock().halted.get(&group).copied()
+    }
+
+    /// Makes the halted replica of the group with the id `old` the only member of a new group with the same number.
+    /// Its whole log counts as committed. **What only other replicas have is lost.** Draw both new ids at random,
+    /// and record them elsewhere first: after a crash, repeat the call with the same ones.
+    ///
+    /// # Errors
+    /// [`GroupError::NoReplica`] if no such replica is halted. For the others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the group is founded anyway.
+    pub async fn refound(
+        &self,
+        group: u64,
+        old: ClusterId,
+        group_id: ClusterId,
+        store_id: StoreId,
+    ) -> Result<(), GroupError> {
+        halting::refound(&self.inner, group, old, group_id, store_id).await
     }
 
     /// This node's replica of a group, if it runs.

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use openraft_adapters::{GroupRecord, GroupStage, RaftTypeConfig};
+use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig};
 use openraft_engine::ClusterId;
 
 use crate::error::GroupError;
+use crate::lifecycle::halting::HaltedReplica;
 use crate::parts::OWN_GROUP;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::status::{GroupReplica, GroupStatus};
@@ -18,6 +19,8 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
     pub(crate) failed: LiteMap<u64, String>,
     /// The records of the failed replicas that wait for the snapshot of another member.
     pub(crate) restoring: BTreeMap<u64, GroupRecord<C::Node>>,
+    /// The failed replicas that were stopped for a recovery.
+    pub(crate) halted: BTreeMap<u64, HaltedReplica<LogIdOf<C>>>,
     /// The records of groups that were destroyed.
     pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
     /// The records that the start has found of replicas whose data must go. It may not be gone yet.
@@ -38,6 +41,7 @@ impl<C: RaftTypeConfig> GroupTable<C> {
             running: LiteMap::new(),
             failed: LiteMap::new(),
             restoring: BTreeMap::new(),
+            halted: BTreeMap::new(),
             destroyed: BTreeMap::new(),
             leftovers: BTreeMap::new(),
             former: LiteMap::new(),
@@ -71,10 +75,18 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         self.starts_and_stops += 1;
     }
 
+    pub(crate) fn note_halted(&mut self, group: u64, record: &GroupRecord<C::Node>) {
+        self.failed
+            .insert(group, "it was stopped for the recovery of its group, and keeps its files".to_owned());
+        self.halted
+            .insert(group, HaltedReplica::unread(record.group_id.unwrap_or_default(), record.store_id));
+    }
+
     /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
     /// stay for this: a replica that was never admitted leaves no trace.
     pub(crate) fn remember(&mut self, group: u64, record: GroupRecord<C::Node>) -> bool {
         self.failed.remove(&group);
+        self.halted.remove(&group);
         match (&record.stage, record.group_id) {
             (GroupStage::Destroyed { .. }, _) => {
                 self.former.remove(&group);

@@ -8,12 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_adapters::engine::{
-    ClusterId, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, StoreId, Vote,
-};
+use openraft_adapters::engine::{ClusterId, StoreId};
 use openraft_adapters::{
-    Entry, EntryPayload, EntryRange, GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, LogState,
-    RaftTypeConfig, ReplicaOf, StorageError, StoredMembershipOf, flushed,
+    GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, SnapshotMetaOf,
+    StorageError, StoredMembershipOf, recovery,
 };
 use openraft_log_store::system::blocking;
 
@@ -21,17 +19,6 @@ use crate::db::format;
 use crate::directory::id::draw_id;
 use crate::directory::marker::{NextIdentity, Stage};
 use crate::store::SledStore;
-
-/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the
-/// installation of the snapshot and the purge that follows it. The terms do not show this: the log may end
-/// with entries of a later leader (paper, figure 8).
-fn replacing<C: RaftTypeConfig>(
-    state: &LogState<C>,
-    covered: Option<LogId<C::NodeId>>,
-) -> Option<LogId<C::NodeId>> {
-    let log = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
-    covered.filter(|covered| covered.index >= state.purged.next_index() && !log.holds(covered))
-}
 
 impl<C: RaftTypeConfig> SledStore<C> {
     /// The groups in this store, in ascending order.
@@ -51,26 +38,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Errors
     /// If the log cannot be read.
     pub async fn membership(&self, group: u64) -> Result<StoredMembershipOf<C>, StorageError> {
-        let state = self.log(group).log_state().await?;
-        Ok(self.membership_of(group, &state))
+        let log = self.log(group);
+        Ok(recovery::last_membership(&*log, &log.log_state().await?, self.snapshot_of(group)))
     }
 
-    fn membership_of(&self, group: u64, state: &LogState<C>) -> StoredMembershipOf<C> {
-        let snapshot = self.snapshots(group).current().map(|snapshot| snapshot.meta);
-        let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
-        // A program that keeps its own snapshots has none here, and the log remembers the last membership
-        // that it has purged.
-        let logged = state
-            .memberships
-            .last()
-            .cloned()
-            .or_else(|| self.log(group).last_membership())
-            .filter(|_| !is_replaced);
-        logged
-            .into_iter()
-            .chain(snapshot.map(|meta| meta.membership))
-            .max_by_key(|stored| stored.log_id)
-            .unwrap_or_default()
+    fn snapshot_of(&self, group: u64) -> Option<SnapshotMetaOf<C>> {
+        self.snapshots(group).current().map(|snapshot| snapshot.meta)
     }
 
     /// Whether [`found_new_cluster`](Self::found_new_cluster) was begun on this directory and not finished.
@@ -109,7 +82,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let old = self.identity();
         let me = ReplicaOf::<C> { store_id: next.store_id, ..old.replica };
         for group in &groups {
-            self.leave_others(*group, me, node.clone()).await?;
+            recovery::leave_others(&*self.log(*group), self.snapshot_of(*group), me, node.clone()).await?;
             // A store that is set back may have lost the record.
             if records.contains_key(group) || (is_set_back && *group != 0) {
                 // It is the first member of a group with another id, as of another cluster.
@@ -200,41 +173,6 @@ impl<C: RaftTypeConfig> SledStore<C> {
             Ok(next)
         })
         .await?
-    }
-
-    /// Ends the log of `group` with a membership of `me` alone.
-    async fn leave_others(&self, group: u64, me: ReplicaOf<C>, node: C::Node) -> Result<(), StorageError> {
-        let log = self.log(group);
-        let state = log.log_state().await?;
-        let old = self.membership_of(group, &state).membership;
-        if old.knows(&me) {
-            return Ok(());
-        }
-        let snapshot = self.snapshots(group).current().and_then(|snapshot| snapshot.meta.last_log_id);
-        let replaced = replacing(&state, snapshot);
-        let last = replaced.or(state.last_log_id);
-        if let Some(covered) = replaced {
-            // What the snapshot does not cover of this log was never committed.
-            if state.purged.next_index() < state.last_log_id.next_index() {
-                flushed(|io| log.truncate(state.purged.next_index(), io)).await?;
-            }
-            flushed(|io| log.purge(covered, io)).await?;
-        }
-        let term = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term)) + 1;
-        let leader_id = LeaderId { term, node_id: me.node_id };
-        let log_id = LogId { leader_id, index: last.next_index() };
-        let member = Member { store_id: me.store_id, admitted: log_id, node, promote: false };
-        let alone = [me.node_id];
-        let membership = Membership::try_new(vec![alone.into()], [(me.node_id, member)].into(), alone.into())
-            .expect("one node that votes is a membership")
-            .with_settings_of(&old);
-        let entry = Entry::new(log_id, EntryPayload::Membership(Box::new(membership)));
-        // The hint counts only once the log holds its entry, and is durable with it.
-        log.save_committed(log_id);
-        let voted = flushed(|io| log.save_vote(Vote::new_committed(term, me.node_id).into(), io));
-        let appended = flushed(|io| log.append(EntryRange::from_entries(vec![entry]), io));
-        voted.await?;
-        appended.await
     }
 
     async fn replace_identity(&self, identity: &Identity<C::NodeId>) -> Result<(), StorageError> {

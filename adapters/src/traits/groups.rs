@@ -67,6 +67,9 @@ pub enum GroupStage<N: Node> {
         /// The id of the group that it asks.
         group_id: ClusterId,
     },
+    /// It was stopped for the recovery of its group. It keeps its data, and never runs under this store id again.
+    /// Only clusters with a plan have this stage.
+    Halted,
 }
 
 impl<N: Node> GroupStage<N> {

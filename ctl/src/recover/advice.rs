@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use openraft_node::{Choice, Comparison, Survivor};
+use openraft_node::{Choice, Combination, Comparison, Survivor};
 
 use super::{PAGE, for_a_shell};
 use crate::doctor::text::{groups, list};
@@ -24,7 +24,9 @@ pub(super) fn advice(
     if survivors.len() > 1 && compared.groups.len() > 1 {
         text += &who_holds_most(compared);
     }
-    let Some(best) = compared.best else { return text + &without_best(command, &compared.choices, running) };
+    let Some(best) = compared.best else {
+        return text + &without_best(command, survivors, compared, running);
+    };
     let (survivor, choice) = (&survivors[best], &compared.choices[best]);
     let dir = shell_word(&choice.dir);
     if survivors.len() > 1 {
@@ -96,7 +98,45 @@ fn who_holds_most(compared: &Comparison) -> String {
     format!("Who holds most:\n{}", lines.into_iter().map(line).collect::<String>())
 }
 
-fn without_best(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
+/// Where a combination takes each group from, and what it loses.
+pub(super) fn combined(Combination { dir, groups: sources, losses, cautions, .. }: &Combination) -> String {
+    let mut by_dir = BTreeMap::<&Path, Vec<u64>>::new();
+    sources.iter().for_each(|(group, source)| by_dir.entry(source).or_default().push(*group));
+    let lines =
+        by_dir.iter().map(|(source, numbers)| format!("  {} from {}\n", groups(numbers), shell_word(source)));
+    format!(
+        "{} becomes the node of the new cluster, with:\n{}{}{}",
+        shell_word(dir),
+        lines.collect::<String>(),
+        list("lost: ", losses),
+        list("", cautions)
+    )
+}
+
+fn without_best(
+    command: &Command<'_>,
+    survivors: &[Survivor],
+    compared: &Comparison,
+    running: bool,
+) -> String {
+    let choices = &compared.choices;
+    // With one group, a combination is the recovery of one directory.
+    match Combination::of(survivors).ok().filter(|_| compared.groups.len() > 1) {
+        Some(combination) if combination.losses.is_empty() => {
+            let dirs: Vec<String> = choices.iter().map(|choice| shell_word(&choice.dir)).collect();
+            let command = command.on(&dirs.join(" ")) + " --combine";
+            let text = "No directory is recommended: each lacks something that another has. Combine them.\n";
+            text.to_owned() + &combined(&combination) + &steps(&command, running)
+        }
+        Some(combination) => {
+            let instead = "With all directories and --combine instead:";
+            format!("{}{instead}\n{}", one_of(command, choices, running), combined(&combination))
+        }
+        None => one_of(command, choices, running),
+    }
+}
+
+fn one_of(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
     let possible = choices.iter().any(|choice| choice.obstacle.is_none());
     let mut text = String::new();
     if possible {
@@ -123,7 +163,7 @@ fn steps(command: &str, running: bool) -> String {
     let stop = if running { "Stop the nodes that answer first.\n" } else { "" };
     format!(
         "If a majority of the voters can still be started, start them: nothing is lost then.\n\
-         If not, a new cluster can be made from one directory. Writes that it did not\n\
+         If not, a new cluster can be made from what is left. Writes that this did not\n\
          receive are lost.\n\
          {stop}  1. Switch the other nodes off, so that they do not start again.\n  \
          2. {command}\n  \

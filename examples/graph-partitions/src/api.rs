@@ -2,23 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use openraft_ctl::access::Access;
 use openraft_ctl::serve::NodeAccess;
-use openraft_node::axum::body::Body;
+use openraft_node::axum::body::{Body, Bytes};
 use openraft_node::axum::extract::{DefaultBodyLimit, Path as InPath, Query as InQuery, State as Held};
 use openraft_node::axum::http::{self, StatusCode};
 use openraft_node::axum::middleware::map_request_with_state;
 use openraft_node::axum::routing::{get, post};
 use openraft_node::axum::{Json, Router};
-use openraft_node::{Node, NodeBuilder, NodeTypes, OfApp, Role, StartError};
+use openraft_node::{GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, Role, StartError};
 use serde::{Deserialize, Serialize};
 
-use crate::database::Database;
+use crate::database::{self, Database, PATIENCE};
 use crate::edges;
 use crate::graph::{Change, DegreeCounts, Direction, Link};
 use crate::http::{Client, Failed};
-use crate::reconcile::{self, DatabaseSize};
 use crate::state::{Answer, Request, State};
 
 /// The largest edge list in one request.
@@ -76,6 +76,16 @@ pub(crate) struct PartitionInfo {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Loaded {
     pub(crate) edges: usize,
+    /// Warnings about lines that may not have been read as their author meant them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct LoadOptions {
+    /// Whether `graph load` has read and checked the list, and has only edges in it.
+    #[serde(default)]
+    plain: bool,
 }
 
 fn unavailable(reason: String) -> ApiError {
@@ -90,11 +100,16 @@ fn found<T>(vertex: &str, found: Result<Option<T>, String>) -> JsonReply<T> {
     }
 }
 
-async fn load(Held(database): Held<Database>, text: String) -> JsonReply<Loaded> {
-    let changes = edges::parse(&text).map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
-    let edges = changes.len() / 2;
-    database.change(changes).await.map_err(Failed::for_client)?;
-    Ok(Json(Loaded { edges }))
+async fn load(
+    Held(database): Held<Database>,
+    InQuery(asked): InQuery<LoadOptions>,
+    text: Bytes,
+) -> JsonReply<Loaded> {
+    let list =
+        if asked.plain { edges::read_plain(&text) } else { edges::read(text.into(), Default::default()) };
+    let list = list.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    database.change(list.changes()).await.map_err(Failed::for_client)?;
+    Ok(Json(Loaded { edges: list.edges.len(), notes: list.notes }))
 }
 
 async fn neighbours(
@@ -131,19 +146,24 @@ async fn describe(
 async fn partitions(Held(database): Held<Database>) -> Json<Vec<PartitionInfo>> {
     let mut here: BTreeMap<u64, _> =
         database.node.groups().list().into_iter().map(|info| (info.group, info)).collect();
-    let places = database.node.peek(|state| state.plan.partitions.clone());
-    let info = |(partition, place): (u64, crate::plan::Place)| {
+    let info = |(partition, planned)| {
         let info = here.remove(&partition).unwrap_or_default();
-        PartitionInfo { partition, planned: place.nodes, leader: info.leader, voters: info.voters }
+        PartitionInfo { partition, planned, leader: info.leader, voters: info.voters }
     };
-    Json(places.into_iter().map(info).collect())
+    Json(database.placement().into_iter().map(info).collect())
 }
 
 async fn rebalance(Held(database): Held<Database>) -> JsonReply<BTreeMap<u64, Vec<u64>>> {
-    database.rebalance().await.map(|plan| Json(plan.placement())).map_err(unavailable)
+    database.rebalance().await.map(Json).map_err(unavailable)
 }
 
-/// For the other nodes.
+/// For the node that was asked to rebalance. Returns how many partitions have another leader now.
+async fn hand_over(Held(database): Held<Database>) -> Json<usize> {
+    let Some(groups) = database.node.raft_node().groups() else { return Json(0) };
+    Json(groups.spread_leaders().await)
+}
+
+/// For the other nodes of an older graph. This node's own replica answers.
 async fn of_partition(
     Held(database): Held<Database>,
     InPath(partition): InPath<u64>,
@@ -176,15 +196,20 @@ fn routes() -> [(Role, Router<Database>); 4] {
         (Role::Monitor, Router::new().route("/partitions", get(partitions))),
         (Role::Client, data),
         (Role::Operator, Router::new().route("/rebalance", post(rebalance))),
-        (Role::Node, Router::new().route("/partitions/{partition}", post(of_partition))),
+        (
+            Role::Node,
+            Router::new()
+                .route("/partitions/{partition}", post(of_partition))
+                .route("/hand-over", post(hand_over)),
+        ),
     ]
 }
 
-fn router(routes: Router<Database>, node: Node<State>, client: Client) -> Router {
+fn router(routes: Router<Database>, database: Database) -> Router {
     let routes = routes
         .layer(DefaultBodyLimit::disable())
-        .layer(map_request_with_state(node.clone(), with_whole_body))
-        .with_state(Database { node, client });
+        .layer(map_request_with_state(database.node.clone(), with_whole_body))
+        .with_state(database);
     Router::new().nest("/graph/v1", routes)
 }
 
@@ -218,7 +243,7 @@ pub(crate) fn builder(
     members: Vec<String>,
     listen: Option<String>,
 ) -> Builder {
-    let node = Node::<State>::builder(id, dir).name("graph");
+    let node = Node::<State>::builder(id, dir).name("graph").plan(GroupPlan::deferred()).serve_clients();
     let node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
     match listen {
         Some(listen) => node.listen(listen),
@@ -230,18 +255,26 @@ pub(crate) fn builder(
 /// partition.
 pub(crate) async fn serve_guarded(
     node: Builder,
-    (partitions, replicas): (u64, usize),
+    size: (u64, usize),
     access: &NodeAccess,
 ) -> Result<Served, StartError> {
-    let client = Client::new(access.as_client());
-    let mut node = access.guard(node);
+    let (mut node, shared) = (access.guard(node), Arc::new(OnceLock::new()));
     for (role, routes) in routes() {
-        let client = client.clone();
-        node = node.routes_for(role, |node| router(routes, node, client));
+        let (access, shared) = (access.as_client(), shared.clone());
+        node = node.routes_for(role, move |node| {
+            router(routes, shared.get_or_init(|| database(node, access)).clone())
+        });
     }
     let node = node.start().await?;
-    tokio::spawn(reconcile::run(node.clone(), DatabaseSize { partitions, replicas }));
+    tokio::spawn(database::begin_plan(node.clone(), size));
     Ok(Served(node))
+}
+
+fn database(node: Node<State>, access: Access) -> Database {
+    let client = openraft_node::Client::connect([node.address()]).within(PATIENCE);
+    let client = access.tls.iter().cloned().fold(client, openraft_node::Client::tls);
+    let client = access.token.iter().cloned().fold(client, openraft_node::Client::token);
+    Database { node, client, peers: Client::new(access), planned: Arc::default() }
 }
 
 impl Served {

@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
 use openraft_ctl::input::InputLimit;
 use openraft_ctl::serve::{AccessOptions, Stop, listed_node, start_failure};
-use openraft_node::Config;
 use openraft_node::axum::http::Method;
+use openraft_node::{Config, GroupPlan};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use crate::api::{Loaded, PartitionInfo, builder, serve_guarded};
+use crate::edges::{EdgeList, Form};
 use crate::graph::{Direction, Graph};
 use crate::{Client, Degrees, Neighbour, Reached, edges};
 
@@ -54,6 +56,12 @@ enum Task {
         /// On how many nodes each partition is
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
         replicas: u64,
+        /// What this node may fail together with, such as its rack. Each partition is spread over the zones
+        #[arg(long)]
+        zone: Option<String>,
+        /// After so many seconds of silence, the partitions of a node are made again on other nodes
+        #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+        repair_after: u64,
         #[command(flatten)]
         snapshots: SnapshotOptions,
         /// Stops when standard input ends, so that the node does not outlive the process that started it
@@ -64,10 +72,8 @@ enum Task {
     },
     /// Adds the edges in a file: a line for each, with two vertices and perhaps a label
     Load {
-        /// The file, or - for standard input
-        file: PathBuf,
         #[command(flatten)]
-        limit: InputLimit,
+        file: EdgeFile,
         #[command(flatten)]
         nodes: ClientOptions,
     },
@@ -100,20 +106,18 @@ enum Task {
         #[command(flatten)]
         nodes: ClientOptions,
     },
-    /// Distributes the partitions over the nodes that there are now
+    /// Spreads the leaders at once, and prints the nodes that should have each partition. Replicas move there by themselves
     Rebalance {
         #[command(flatten)]
         nodes: ClientOptions,
     },
     /// Compares the answers with those of a plain graph in memory, for the edges in a file
     Compare {
-        /// The file that was loaded
-        file: PathBuf,
+        #[command(flatten)]
+        file: EdgeFile,
         /// For so many vertices: their edges in both directions, and what they reach in two steps
         #[arg(long, default_value_t = 1_000)]
         vertices: usize,
-        #[command(flatten)]
-        limit: InputLimit,
         #[command(flatten)]
         nodes: ClientOptions,
     },
@@ -122,6 +126,26 @@ enum Task {
         #[command(flatten)]
         limit: InputLimit,
     },
+}
+
+#[derive(clap::Args)]
+struct EdgeFile {
+    /// The edge list, or - for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    form: Form,
+    #[command(flatten)]
+    limit: InputLimit,
+}
+
+impl EdgeFile {
+    /// Reads and checks all of it, and prints the warnings.
+    fn read(&self) -> Result<EdgeList, String> {
+        let input = self.limit.read(&self.file).map_err(|failure| failure.to_string())?;
+        let list = edges::read(input, self.form).map_err(|error| format!("{error}. Nothing was done"))?;
+        list.notes.iter().for_each(|note| eprintln!("warning: {note}"));
+        Ok(list)
+    }
 }
 
 #[derive(clap::Args)]
@@ -183,16 +207,20 @@ impl ClientOptions {
     /// Asks one node after the other until one answers.
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: String) -> Result<T, String> {
         let client = self.client()?;
-        let mut last = "name a node".to_owned();
+        let mut reasons = Vec::new();
         for node in self.access.addresses(&self.nodes).map_err(|failure| failure.to_string())? {
             let node = node.trim_end_matches('/');
             client.look_up(node).await;
-            match client.call(node, method.clone(), &format!("/graph/v1/{path}"), body.clone()).await {
+            match client
+                .attempt(node, method.clone(), &format!("/graph/v1/{path}"), body.clone().into())
+                .await
+            {
                 Ok(answer) => return Ok(answer),
-                Err(error) => last = error,
+                Err(failed) if failed.is_final => return Err(failed.reason),
+                Err(failed) => reasons.push(failed.reason),
             }
         }
-        Err(last)
+        Err(if reasons.is_empty() { "name a node".to_owned() } else { reasons.join("; ") })
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
@@ -228,6 +256,8 @@ async fn run(task: Task) -> Result<(), String> {
             listen,
             partitions,
             replicas,
+            zone,
+            repair_after,
             snapshots,
             stop_with_stdin,
             access,
@@ -238,6 +268,8 @@ async fn run(task: Task) -> Result<(), String> {
             access.reload_on_hangup(&mut stop);
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
             let node = builder(id, &data, cluster, join, listen).config(|config| snapshots.apply(config));
+            let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
+            let node = zone.into_iter().fold(node, |node, zone| node.zone(zone));
             let node =
                 serve_guarded(node, size, &access).await.map_err(|error| start_failure(error).to_string())?;
             let serving = async {
@@ -251,18 +283,7 @@ async fn run(task: Task) -> Result<(), String> {
                 reason = node.stopped() => Err(reason),
             }
         }
-        Task::Load { file, limit, nodes } => {
-            let text = read(&file, limit)?;
-            let (mut rest, mut edges) = (&text[..], 0);
-            while !rest.is_empty() {
-                let end = rest.as_bytes().iter().skip(LOAD_BYTES).position(|byte| *byte == b'\n');
-                let (some, next) = rest.split_at(end.map_or(rest.len(), |end| LOAD_BYTES + end + 1));
-                let loaded: Loaded = nodes.call(Method::POST, "load", some.to_owned()).await?;
-                (edges, rest) = (edges + loaded.edges, next);
-            }
-            println!("{edges} edges");
-            Ok(())
-        }
+        Task::Load { file, nodes } => load(&file.read()?, &nodes).await,
         Task::Neighbours { vertex, query_options } => {
             let path = format!("neighbours?vertex={}&{}", in_query(&vertex), query_options.query());
             let found: BTreeSet<Neighbour> = query_options.nodes.get(&path).await?;
@@ -298,20 +319,39 @@ async fn run(task: Task) -> Result<(), String> {
             placed.iter().for_each(|(partition, nodes)| println!("{partition}\t{}", ids(nodes)));
             Ok(())
         }
-        Task::Compare { file, vertices, limit, nodes } => {
-            compare(&read(&file, limit)?, vertices, &nodes).await
-        }
+        Task::Compare { file, vertices, nodes } => compare(&file.read()?, vertices, &nodes).await,
         Task::Packages { limit } => {
-            print!("{}", edges::of_packages(&read(Path::new("-"), limit)?));
+            let control = limit.read(Path::new("-")).map_err(|failure| failure.to_string())?;
+            print!("{}", edges::of_packages(&String::from_utf8_lossy(&control)));
             Ok(())
         }
     }
 }
 
+async fn load(list: &EdgeList, nodes: &ClientOptions) -> Result<(), String> {
+    let (mut lines, mut loaded) = (list.edges.iter().map(edges::plain).peekable(), 0);
+    while lines.peek().is_some() {
+        let mut some = String::new();
+        while let Some(line) = lines.next_if(|_| some.len() < LOAD_BYTES) {
+            some += &line;
+        }
+        let answer = nodes.call::<Loaded>(Method::POST, "load?plain=true", some).await;
+        loaded += answer
+            .map_err(|error| {
+                format!(
+                    "{error}. {loaded} edges are loaded, and perhaps more: it is safe to load the file again"
+                )
+            })?
+            .edges;
+    }
+    println!("{loaded} edges");
+    Ok(())
+}
+
 /// Asks for the edges of some vertices, evenly chosen, for what they reach, and for all degrees.
-async fn compare(text: &str, vertices: usize, nodes: &ClientOptions) -> Result<(), String> {
+async fn compare(list: &EdgeList, vertices: usize, nodes: &ClientOptions) -> Result<(), String> {
     let (mut plain, mut names) = (Graph::default(), BTreeSet::new());
-    for change in edges::parse(text)? {
+    for change in list.changes() {
         plain.apply(&change);
         names.insert(change.vertex().to_owned());
     }
@@ -341,9 +381,4 @@ async fn compare(text: &str, vertices: usize, nodes: &ClientOptions) -> Result<(
 
 fn ids(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
-}
-
-fn read(file: &Path, limit: InputLimit) -> Result<String, String> {
-    let bytes = limit.read(file).map_err(|failure| failure.to_string())?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -1,23 +1,23 @@
-//! The whole graph: finds the partition of a vertex, on this node or on another one, and walks over several
-//! partitions.
+//! The whole graph: finds the partition of a vertex, and walks over several partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use openraft_node::api::Effect;
-use openraft_node::multi::place;
-use openraft_node::{Consistency, Node};
+use openraft_node::{Client, Consistency, Node};
 
 use crate::graph::{Change, DegreeCounts, Direction, Link};
-use crate::http::{Client, Failed};
-use crate::plan::{Plan, PlanChange, Stage};
+use crate::http::{self, Failed};
+use crate::plan::partition_of;
 use crate::state::{Answer, Command, Query, Request, State};
 
 /// How long a partition may be without a leader before a request fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long `rebalance` waits for the nodes to hand over their partitions.
+const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
 /// How many changes are written as one command.
 const CHANGES_AT_ONCE: usize = 2_000;
 
@@ -25,37 +25,85 @@ const CHANGES_AT_ONCE: usize = 2_000;
 #[derive(Clone)]
 pub(crate) struct Database {
     pub(crate) node: Node<State>,
-    pub(crate) client: Client,
+    /// It begins at this node, and finds the leader of each partition.
+    pub(crate) client: Client<State>,
+    /// For `rebalance`, and for a graph that the library has not adopted yet.
+    pub(crate) peers: http::Client,
+    /// How many partitions the library's plan has, once there is one.
+    pub(crate) planned: Arc<OnceLock<u64>>,
+}
+
+/// Lets the library plan the partitions, whenever this node leads: those of an older graph, or else so many new ones
+/// with so many replicas. Ends when there is a plan.
+pub(crate) async fn begin_plan(node: Node<State>, (partitions, replicas): (u64, usize)) {
+    // The library refuses these as too large.
+    let size = |partitions: u64, replicas: usize| {
+        (partitions.try_into().unwrap_or(u16::MAX), replicas.try_into().unwrap_or(u8::MAX))
+    };
+    let planning = async {
+        while node.raft_node().plan().is_none() {
+            let leads = node.status().role == "leader";
+            if leads && node.raft_node().confirm_read(Consistency::Linearizable).await.is_ok() {
+                let older = node.peek(|state| size(state.plan.partitions.len() as u64, state.plan.replicas));
+                // The status says why this is refused.
+                let _ = match (older, size(partitions, replicas)) {
+                    ((0, _), (partitions, replicas)) => {
+                        node.raft_node().begin_plan(partitions, replicas).await
+                    }
+                    ((partitions, replicas), _) => node.raft_node().adopt_groups(partitions, replicas).await,
+                };
+            }
+            tokio::time::sleep(5 * PAUSE).await;
+        }
+    };
+    tokio::select! {
+        () = node.closing() => {}
+        () = planning => {}
+    }
 }
 
 impl Database {
-    /// The plan, once there is one.
-    async fn plan(&self) -> Result<Plan, String> {
+    fn planned(&self) -> Option<u64> {
+        let count = self
+            .planned
+            .get()
+            .copied()
+            .or_else(|| Some(self.node.raft_node().plan()?.slots.groups.into()))?;
+        Some(*self.planned.get_or_init(|| count))
+    }
+
+    /// How many partitions there are, once that is decided.
+    async fn partitions(&self) -> Result<u64, String> {
         let end = Instant::now() + PATIENCE;
         loop {
-            let plan = self.node.peek(|state| state.plan.clone());
-            if !plan.partitions.is_empty() {
-                return Ok(plan);
+            match self.planned().unwrap_or_else(|| self.node.peek(|state| state.plan.partitions.len() as u64))
+            {
+                0 if Instant::now() > end => {
+                    return Err("the partitions are not planned yet: all nodes must run once".to_owned());
+                }
+                0 => tokio::time::sleep(PAUSE).await,
+                count => return Ok(count),
             }
-            if Instant::now() > end {
-                return Err("the partitions are not planned yet: most nodes must run".to_owned());
-            }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Changes vertices, wherever their partitions are. When this returns, all changes are durable. After an
     /// error, some of them may be; it is safe to repeat those of edges.
     pub(crate) async fn change(&self, changes: Vec<Change>) -> Result<(), Failed> {
-        let plan = self.plan().await.map_err(|reason| Failed::new(reason, Effect::NotTaken))?;
+        let count = self.partitions().await.map_err(|reason| Failed::new(reason, Effect::NotTaken))?;
         let mut by_partition: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
         for change in changes {
-            let partition = plan.partition_of(change.vertex()).unwrap_or_default();
-            by_partition.entry(partition).or_default().push(change);
+            by_partition.entry(partition_of(change.vertex(), count)).or_default().push(change);
         }
         let writes = by_partition.into_iter().map(|(partition, changes)| async move {
-            for some in changes.chunks(CHANGES_AT_ONCE) {
-                self.request(partition, &Request::Change(some.to_vec())).await?;
+            for some in changes.chunks(CHANGES_AT_ONCE).map(<[Change]>::to_vec) {
+                let written = match self.planned() {
+                    Some(_) => {
+                        self.client.group(partition).write(Command::Graph(some)).await.map_err(Failed::from)
+                    }
+                    None => self.request_as_planned(partition, &Request::Change(some)).await.map(drop),
+                };
+                written.map_err(|failed| failed.in_partition(partition))?;
             }
             Ok::<_, Failed>(())
         });
@@ -63,78 +111,44 @@ impl Database {
     }
 
     async fn ask(&self, partition: u64, query: Query, stale: bool) -> Result<Answer, String> {
-        self.request(partition, &Request::Ask { query, stale }).await.map_err(|failed| failed.reason)
+        let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
+        let answer = match self.planned() {
+            Some(_) => {
+                self.client.group(partition).read(query, consistency).await.map_err(|error| error.to_string())
+            }
+            None => self
+                .request_as_planned(partition, &Request::Ask { query, stale })
+                .await
+                .map_err(|it| it.reason),
+        };
+        answer.map_err(|reason| format!("partition {partition}: {reason}"))
     }
 
-    /// Sends a request to the partition, on this node, if it has a replica, or else on another one that has.
-    /// Tries again until this succeeds or takes too long, but only while that is safe.
-    async fn request(&self, partition: u64, request: &Request) -> Result<Answer, Failed> {
-        let end = Instant::now() + PATIENCE;
-        let mut attempt = 0;
-        loop {
-            let answered = if !self.is_complete(partition) {
-                Err(Failed::new(
-                    "it is not on all planned nodes yet: they must all run once",
-                    Effect::NotTaken,
-                ))
-            } else if self.node.groups().get(partition).is_some() {
-                self.answer(partition, request.clone()).await
-            } else {
-                match self.member(partition, attempt) {
-                    Some(member) => {
-                        self.client.post(&member, &format!("/graph/v1/partitions/{partition}"), request).await
-                    }
-                    None => Err(Failed::new("no node has it yet", Effect::NotTaken)),
-                }
-            };
-            match answered {
-                Err(Failed { reason, may_take_effect: true }) if !request.is_repeatable() => {
-                    let reason = format!("partition {partition}: it may have been written: {reason}");
-                    return Err(Failed { reason, may_take_effect: true });
-                }
-                Err(Failed { reason, .. }) if Instant::now() > end => {
-                    return Err(Failed::new(format!("partition {partition}: {reason}"), Effect::NotTaken));
-                }
-                Err(_) => tokio::time::sleep(PAUSE).await,
-                Ok(answer) => return Ok(answer),
-            }
-            attempt += 1;
+    /// The nodes that should have each partition.
+    pub(crate) fn placement(&self) -> BTreeMap<u64, Vec<u64>> {
+        match self.node.raft_node().plan() {
+            Some(plan) => plan.groups.into_iter().map(|planned| (planned.group, planned.wanted)).collect(),
+            None => self.node.peek(|state| state.plan.placement()),
         }
     }
 
-    fn is_complete(&self, partition: u64) -> bool {
-        let place = |state: &State| Some(state.plan.partitions.get(&partition)?.stage == Stage::Complete);
-        self.node.peek(place).unwrap_or_default()
-    }
-
-    /// Carries out a request on this node's replica of the partition.
-    pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, Failed> {
-        let group = self.node.groups().get(partition);
-        let group = group.ok_or_else(|| {
-            Failed::new(format!("this node has no replica of the partition {partition}"), Effect::NotTaken)
-        })?;
-        match request {
-            Request::Change(changes) => {
-                let written = group.write(Command::Graph(changes)).await;
-                written.map(|()| Answer::Changed).map_err(|error| Failed::new(&error, error.code().effect()))
-            }
-            Request::Ask { query, stale } => {
-                let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-                group.read(query, consistency).await.map_err(|error| Failed::new(error, Effect::NotTaken))
-            }
-        }
-    }
-
-    /// The address of another node that has the partition, in turn.
-    fn member(&self, partition: u64, attempt: usize) -> Option<String> {
-        let nodes =
-            self.node.peek(|state| state.plan.partitions.get(&partition).map(|place| place.nodes.clone()))?;
-        let metrics = self.node.raft().metrics();
-        let metrics = metrics.borrow();
-        let members = metrics.membership.membership.nodes();
-        let found: Vec<&str> =
-            nodes.iter().filter_map(|id| Some(members.get(id)?.node.addr.as_str())).collect();
-        (!found.is_empty()).then(|| found[attempt % found.len()].to_owned())
+    /// The same, as of now. The plan moves the replicas by itself; this makes the nodes hand over to the preferred leaders.
+    pub(crate) async fn rebalance(&self) -> Result<BTreeMap<u64, Vec<u64>>, String> {
+        self.partitions().await?;
+        self.node
+            .raft_node()
+            .confirm_read(Consistency::Linearizable)
+            .await
+            .map_err(|error| error.to_string())?;
+        let older = "no partition moves until all nodes are upgraded, and `raftctl raise-version` was run";
+        self.planned().ok_or(older)?;
+        let members = self.node.status().members;
+        let asked = members
+            .iter()
+            .map(|member| self.peers.post::<usize>(&member.address, "/graph/v1/hand-over", &()));
+        // A node that does not answer hands over later by itself.
+        let _ = tokio::time::timeout(HAND_OVER_WITHIN, join_all(asked)).await;
+        Ok(self.placement())
     }
 
     /// The edges of these vertices.
@@ -144,10 +158,10 @@ impl Database {
         direction: Direction,
         stale: bool,
     ) -> Result<Vec<Option<BTreeSet<Link>>>, String> {
-        let plan = self.plan().await?;
+        let count = self.partitions().await?;
         let mut by_partition: BTreeMap<u64, Vec<Arc<str>>> = BTreeMap::new();
         for vertex in vertices {
-            by_partition.entry(plan.partition_of(&vertex).unwrap_or_default()).or_default().push(vertex);
+            by_partition.entry(partition_of(&vertex, count)).or_default().push(vertex);
         }
         let asked = by_partition.into_iter().map(|(partition, vertices)| async move {
             match self.ask(partition, Query::Links { vertices, direction }, stale).await? {
@@ -204,8 +218,7 @@ impl Database {
         top: usize,
         stale: bool,
     ) -> Result<DegreeCounts, String> {
-        let partitions = self.plan().await?.partitions;
-        let asked = partitions.into_keys().map(|partition| async move {
+        let asked = (1..=self.partitions().await?).map(|partition| async move {
             match self.ask(partition, Query::Degrees { direction, top }, stale).await? {
                 Answer::Degrees(counts) => Ok(counts),
                 other => Err(format!("partition {partition} gave another answer: {other:?}")),
@@ -224,36 +237,10 @@ impl Database {
         vertex: &str,
         stale: bool,
     ) -> Result<Option<BTreeMap<String, String>>, String> {
-        let partition = self.plan().await?.partition_of(vertex).unwrap_or_default();
+        let partition = partition_of(vertex, self.partitions().await?);
         match self.ask(partition, Query::Properties { vertex: vertex.to_owned() }, stale).await? {
             Answer::Properties(properties) => Ok(properties),
             other => Err(format!("partition {partition} gave another answer: {other:?}")),
         }
-    }
-
-    /// Distributes the partitions over the present nodes. The nodes then carry it out.
-    pub(crate) async fn rebalance(&self) -> Result<Plan, String> {
-        let failed = |error: &dyn std::fmt::Display| error.to_string();
-        self.node
-            .raft_node()
-            .confirm_read(Consistency::Linearizable)
-            .await
-            .map_err(|error| failed(&error))?;
-        let plan = self.plan().await?;
-        let nodes = {
-            let metrics = self.node.raft().metrics();
-            let metrics = metrics.borrow();
-            metrics.membership.membership.nodes().keys().copied().collect()
-        };
-        let from = plan.placement();
-        let to = place(&from, &nodes, plan.replicas);
-        let change = PlanChange::Move { from, to };
-        self.node.write(Command::Plan(change)).await.map_err(|error| failed(&error))?;
-        self.node
-            .raft_node()
-            .confirm_read(Consistency::Linearizable)
-            .await
-            .map_err(|error| failed(&error))?;
-        self.plan().await
     }
 }

@@ -1,9 +1,10 @@
-//! The client of the HTTP interface, for other nodes and for the command line.
+//! The client of the HTTP interface, for the command line, and for the nodes of an older graph.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_ctl::access::Access;
+use openraft_node::WriteError;
 use openraft_node::api::Effect;
 use openraft_node::axum::body::Bytes;
 use openraft_node::axum::http::{HeaderValue, Method, StatusCode};
@@ -25,12 +26,19 @@ pub(crate) struct Failed {
     pub(crate) reason: String,
     /// Whether it may have taken effect all the same, or may do so later.
     pub(crate) may_take_effect: bool,
+    /// Whether a node has answered what every node would.
+    pub(crate) is_final: bool,
 }
 
 impl Failed {
     pub(crate) fn new(reason: impl ToString, effect: Effect) -> Self {
         let may_take_effect = !matches!(effect, Effect::NotTaken | Effect::Overloaded | Effect::Refused);
-        Self { reason: reason.to_string(), may_take_effect }
+        Self { reason: reason.to_string(), may_take_effect, is_final: false }
+    }
+
+    pub(crate) fn in_partition(self, partition: u64) -> Self {
+        let doubt = if self.may_take_effect { "it may have been written: " } else { "" };
+        Self { reason: format!("partition {partition}: {doubt}{}", self.reason), ..self }
     }
 
     /// The answer for a client.
@@ -45,6 +53,12 @@ impl Failed {
         let status =
             if self.may_take_effect { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::MISDIRECTED_REQUEST };
         (status, self.reason)
+    }
+}
+
+impl From<WriteError> for Failed {
+    fn from(error: WriteError) -> Self {
+        Self::new(&error, error.code().effect())
     }
 }
 
@@ -88,7 +102,7 @@ impl Client {
         self.attempt(target, method, path, body.into()).await.map_err(|failed| failed.reason)
     }
 
-    async fn attempt<T: DeserializeOwned>(
+    pub(crate) async fn attempt<T: DeserializeOwned>(
         &self,
         target: &str,
         method: Method,
@@ -101,7 +115,9 @@ impl Client {
         let answer = answer.map_err(|error| Failed::new(format!("{target} {error}"), error.effect()))?;
         if !answer.status.is_success() {
             let reason = format!("{target}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
-            return Err(Failed { reason, may_take_effect: !answer.status.is_client_error() });
+            let is_final = [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status)
+                && !answer.body.is_empty();
+            return Err(Failed { reason, may_take_effect: !answer.status.is_client_error(), is_final });
         }
         serde_json::from_slice(&answer.body).map_err(|error| {
             Failed::new(format!("{target}: the answer is not understood: {error}"), Effect::Done)

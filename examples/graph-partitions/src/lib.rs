@@ -3,11 +3,9 @@
 //! directory.
 //!
 //! - `graph`: the vertices and edges of one partition.
-//! - `plan`: which node has which partition. The node's own group, of which every node is a member, keeps it.
-//! - `state`: both as the application that every group runs.
-//! - `reconcile`: makes a node join and leave partitions as the plan says.
-//! - `database`: finds the partition of a vertex, on this node or on another one, and walks over several
-//!   partitions.
+//! - `state`: that as the application that every group runs. The library's plan creates, places and repairs the groups.
+//! - `database`: finds the partition of a vertex, and walks over several partitions.
+//! - `plan`, `older`: what a graph of release 0.2.0 needs, until the library has adopted its partitions.
 //! - `api`: the HTTP interface. `http`: its client. `edges`: the format of edge lists.
 //! - `cli`: the program's command line.
 
@@ -20,8 +18,8 @@ mod database;
 pub mod edges;
 pub mod graph;
 mod http;
+mod older;
 pub mod plan;
-mod reconcile;
 mod state;
 
 pub use api::{Degrees, Neighbour, Reached, Served, serve};

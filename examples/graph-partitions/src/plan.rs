@@ -1,4 +1,7 @@
-//! Which node has which partition.
+//! The partition of a vertex, and the plan that release 0.2.0 kept in the group 0.
+//!
+//! The library's plan places the partitions now. Logs and snapshots of an older graph still have this one, and it
+//! says where the partitions are until the library has adopted them.
 
 use std::collections::BTreeMap;
 
@@ -97,8 +100,14 @@ impl Plan {
     /// The partition of a vertex; `None` if there is no plan yet.
     pub fn partition_of(&self, vertex: &str) -> Option<u64> {
         let count = self.partitions.len() as u64;
-        (count > 0).then(|| hash(vertex) % count + 1)
+        (count > 0).then(|| partition_of(vertex, count))
     }
+}
+
+/// The partition of a vertex in a graph with `count` partitions. Graphs of release 0.2.0 are divided in this way, which
+/// slots cannot express.
+pub(crate) fn partition_of(vertex: &str, count: u64) -> u64 {
+    hash(vertex) % count + 1
 }
 
 /// FNV-1a. Stored data depends on it: it must never change.

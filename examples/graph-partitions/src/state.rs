@@ -1,4 +1,4 @@
-//! The application that every group runs: the node's own group has the plan, and each partition its vertices.
+//! The application that every group runs: each partition has its vertices. The group 0 has the plan of an older graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

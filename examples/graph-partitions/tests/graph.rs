@@ -14,6 +14,7 @@ use graph_partitions::graph::Change;
 use graph_partitions::plan::{Plan, PlanChange, Stage};
 use graph_partitions::{Client, Degrees, Neighbour, Reached, Served, serve};
 use maplit::btreemap;
+use openraft_node::Backup;
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 use rand::rngs::SmallRng;
@@ -190,33 +191,41 @@ async fn proxy(listener: TcpListener, node: String, words: &'static str, held: m
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn properties_whose_answer_is_lost_are_not_written_again_over_later_ones() {
-    let (dir, mut cluster) = (tempfile::tempdir().unwrap(), addresses(3));
-    let behind = cluster.pop().unwrap().1;
+    let (dir, all) = (tempfile::tempdir().unwrap(), addresses(4));
+    let (cluster, behind) = all.split_at(2);
     let (hold, mut held) = mpsc::channel(1);
-    tokio::spawn(proxy(TcpListener::bind(&cluster[0].1).await.unwrap(), behind.clone(), "earlier", hold));
     let mut nodes = Vec::new();
-    for (id, listen) in [(1, Some(behind.clone())), (2, None)] {
+    for ((id, address), (_, behind)) in cluster.iter().zip(behind) {
+        tokio::spawn(proxy(
+            TcpListener::bind(address).await.unwrap(),
+            behind.clone(),
+            "earlier",
+            hold.clone(),
+        ));
         let data = dir.path().join(id.to_string());
-        nodes.push(serve(id, &data, cluster.clone(), Vec::new(), listen, (1, 1)).await.unwrap());
+        nodes.push(
+            serve(*id, &data, cluster.to_vec(), Vec::new(), Some(behind.clone()), (1, 1)).await.unwrap(),
+        );
     }
     let put = async |node: String, value: &'static str| {
         let (path, body) = ("/graph/v1/properties?vertex=ann", format!(r#"{{"name":"{value}"}}"#));
         Client::default().call::<()>(&node, hyper::Method::PUT, path, body).await
     };
-    // Node 1 has the only partition, so node 2 passes the request on. It is taken once the partition is there.
-    soon(async { while put(cluster[1].1.clone(), "first").await.is_err() {} }).await;
-    let earlier = tokio::spawn(put(cluster[1].1.clone(), "earlier"));
+    // It is taken once the partition is there.
+    soon(async { while put(behind[0].1.clone(), "first").await.is_err() {} }).await;
+    let planned: BTreeMap<u64, Vec<u64>> = post(&behind[0].1, "rebalance", String::new()).await;
+    let [holder, other] = if planned[&1] == [1] { [0, 1] } else { [1, 0] }.map(|at| behind[at].1.clone());
+    let earlier = tokio::spawn(put(other, "earlier"));
     let connection = soon(held.recv()).await;
-    put(behind.clone(), "later").await.unwrap();
+    let name =
+        async || get::<BTreeMap<String, String>>(&holder, "properties?vertex=ann").await["name"].clone();
+    soon(async { while name().await != "earlier" {} }).await;
+    put(holder.clone(), "later").await.unwrap();
     drop(connection);
 
-    let answer = earlier.await.unwrap();
-    let found: BTreeMap<String, String> = get(&behind, "properties?vertex=ann").await;
-    assert_eq!(found["name"], "later");
-    assert!(
-        answer.as_ref().is_err_and(|error| error.contains("504") && error.contains("may have been written")),
-        "{answer:?}"
-    );
+    // The node has sent it again, in its session.
+    assert_eq!(earlier.await.unwrap(), Ok(()));
+    assert_eq!(name().await, "later");
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -230,6 +239,69 @@ fn lists_are_read_as_people_save_them() {
     assert_eq!(vertices, ["ann", "bob", "ann", "carl"]);
     let Change::Edge { link, .. } = &changes[0] else { panic!() };
     assert_eq!((&*link.vertex, &*link.label), ("bob", "knows well"));
+}
+
+/// The edges in `text`, each as `beginning>end:label`.
+fn edges_in(text: &str) -> Result<Vec<String>, String> {
+    let edge = |change: &Change| {
+        let Change::Edge { vertex, link, .. } = change else { panic!("{change:?}") };
+        format!("{vertex}>{}:{}", link.vertex, link.label)
+    };
+    Ok(parse(text)?.iter().step_by(2).map(edge).collect())
+}
+
+#[test]
+fn the_separator_and_the_header_are_found_out() {
+    for text in [
+        "a b x\nb c\n",
+        "% sym unweighted\na, b, x\nb, c\n",
+        "a;b;x\r;;\rb;c;\r",
+        "Source,Target,Label\n\"a\",\"b\",\"x\"\n\u{feff}Source,Target,Label\nb,c,\n",
+        "id\ttarget\tsource\ttype\n1\tb\ta\tx\n2\tc\tb\n",
+        "\"a\"  \"b\" x\nb c\n",
+    ] {
+        assert_eq!(edges_in(text).unwrap(), ["a>b:x", "b>c:"], "{text:?}");
+    }
+    assert_eq!(edges_in("from,to\nNew York,\"Oslo, Norway\"\n").unwrap(), ["New York>Oslo, Norway:"]);
+    assert_eq!(edges_in(",source,target\n0,a,b\t\n").unwrap(), ["a>b:"]);
+    assert_eq!(edges_in("a b\t\n\"Al\" Y\ta\n%\ta\n").unwrap(), ["a>b:", "\"Al\" Y>a:", "%>a:"]);
+    assert_eq!(edges_in("a,1 b\nb c\nc d\n").unwrap(), ["a,1>b:", "b>c:", "c>d:"]);
+}
+
+#[test]
+fn what_could_be_misread_is_refused() {
+    for (text, words) in [
+        ("New York,Oslo\nOslo,San Jose\n", "two ways"),
+        ("My friends\na\tb\n", "if it is a title"),
+        ("My friends\nsource,target\na,b\n", "line 1"),
+        ("my friends\nsource target\na b\n", "must be the first line"),
+        ("a,\"b\nc,d\n", "quotes"),
+        ("%%MatrixMarket matrix\n3 3 1\n1 2\n", "matrix"),
+        ("\"#a\",b\n", "marks a comment"),
+        ("node1 node2\nnode2 node3\n", "a header or an edge"),
+        ("source,target\n#rust,b\n", "marks a comment"),
+        ("a -> b\n", "arrow"),
+        ("a b\0\n", "control character"),
+    ] {
+        let error = edges_in(text).unwrap_err();
+        assert!(error.contains(words), "{text:?}: {error}");
+    }
+}
+
+#[test]
+fn quoted_names_are_read_as_they_were_written_and_no_text_panics() {
+    let pieces = ["a", "b c", ",", ";", "\"", "ö", "%", "#", "\t", "\n", " ", "\r"];
+    for seed in 0..2_000 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let mut text = |kinds| -> String {
+            (0..random.random_range(0..8)).map(|_| pieces[random.random_range(0..kinds)]).collect()
+        };
+        let _ = parse(&text(pieces.len()));
+        let [from, to] = [(); 2].map(|()| format!("v{}", text(8)));
+        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let written = format!("source;target\n{};{}\n", quoted(&from), quoted(&to));
+        assert_eq!(edges_in(&written), Ok(vec![format!("{from}>{to}:")]), "seed {seed}");
+    }
 }
 
 #[test]
@@ -271,4 +343,35 @@ fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
     plan.apply(&moved);
     plan.apply(&PlanChange::Move { from: placement(1), to: placement(4) });
     assert_eq!(plan.placement(), placement(3));
+}
+
+/// `golden/make.sh` says what they have.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_with_a_plan_and_a_backup_of_its_groups_open_for_ever() {
+    let (dir, archive) =
+        (tempfile::tempdir().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/0.3.0.tar.gz"));
+    assert!(
+        std::process::Command::new("tar")
+            .args(["-xozf", archive])
+            .current_dir(dir.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    for (name, vertices) in [("node", "abcdef"), ("restored", "abcde")] {
+        let (cluster, data) = (addresses(1), dir.path().join(name));
+        if name == "restored" {
+            Backup::open(dir.path().join("backup"))
+                .await
+                .unwrap()
+                .restore(&data, 1, &cluster[0].1, None)
+                .await
+                .unwrap();
+        }
+        let node = serve(1, &data, cluster, Vec::new(), None, (8, 3)).await.unwrap();
+        let reached: Reached = get(node.address(), "reach?vertex=a&hops=9").await;
+        assert_eq!(reached.keys().map(|vertex| &**vertex).collect::<String>(), vertices);
+        assert_eq!(get::<Vec<serde_json::Value>>(node.address(), "partitions").await.len(), 3);
+        node.shutdown().await.unwrap();
+    }
 }

@@ -184,7 +184,6 @@ async fn large(mib: u64) {
     let (mut cluster, names) = (Cluster::start("disk"), (mib << 20) / VALUE_BYTES as u64);
     let (client, dir) = (cluster.client(), cluster.nodes.dir().to_owned());
     cluster.step(&format!("{mib} MiB written"), 3, write(&client, names, names, VALUE_BYTES)).await;
-    // A cluster with groups has no backup.
     let mut curl = tokio::process::Command::new("curl");
     curl.arg("-sSfo").arg(dir.join("backup")).arg(format!("http://{}/node/v1/backup", cluster.addresses[0]));
     assert!(cluster.step("backup", 3, curl.status()).await.unwrap().success());

@@ -73,7 +73,9 @@ async fn forget_replica<C: RaftTypeConfig>(
     let record =
         replicas.parts.store.records().map_err(|error| GroupError::failed(group, error))?.remove(&group);
     let ended = match record.clone() {
-        Some(record) if record.stage.has_replica() => GroupRecord { stage: GroupStage::Removed, ..record },
+        Some(record) if record.stage.has_replica() || record.stage == GroupStage::Halted => {
+            GroupRecord { stage: GroupStage::Removed, ..record }
+        }
         // Its data could not be removed before.
         Some(record) => record,
         None => GroupRecord { store_id: StoreId(0), group_id: None, stage: GroupStage::Removed },

@@ -1,4 +1,4 @@
-//! What a node does with its replicas on request: it creates, joins, leaves, destroys and discards.
+//! What a node does with its replicas on request: it creates, joins, leaves, destroys, discards and halts.
 //!
 //! `replicas` is the base: only it starts a replica, or removes data. Each of the other modules is one
 //! procedure on top of it.
@@ -10,6 +10,7 @@ pub(crate) mod destroying;
 pub(crate) mod discarding;
 pub(crate) mod excluded;
 pub(crate) mod founding;
+pub(crate) mod halting;
 pub(crate) mod joining;
 pub(crate) mod leaving;
 pub(crate) mod replicas;

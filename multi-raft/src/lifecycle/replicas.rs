@@ -293,6 +293,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         // The store may have been set back since the change began.
         self.may_change(group).inspect_err(|error| drop(self.note_failure(group, error)))?;
         self.lock().restoring.remove(&group);
+        self.lock().halted.remove(&group);
         self.lock().leftovers.remove(&group);
         // A crash may come at any time. With this record, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
@@ -317,7 +318,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     /// Lists the replica as failed.
-    fn note_failure(&self, group: u64, cause: impl ToString) -> GroupError {
+    pub(crate) fn note_failure(&self, group: u64, cause: impl ToString) -> GroupError {
         let reason = cause.to_string();
         tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");
         self.lock().failed.insert(group, reason.clone());
@@ -343,6 +344,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     /// Writes no record, because the node must start on a full disk too.
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
         match record.stage {
+            GroupStage::Halted => return self.lock().note_halted(group, &record),
             // The store may have lost the later record that the node has left the group.
             _ if record.stage.has_replica()
                 && self.parts.store.is_set_back()

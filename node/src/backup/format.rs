@@ -3,6 +3,8 @@
 //!
 //! Format 2 is for a snapshot whose length is not known in advance. Its head states none. The content comes in
 //! pieces, each behind its length in four bytes, little-endian, and ends with an empty one.
+//!
+//! Each of these has one group. `bundle` puts those of several groups into one file.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
@@ -25,12 +27,14 @@ const CHECKSUM: &str = "\nsha256 ";
 /// The checksum's line, with the end of the content's last one.
 const CHECKSUM_BYTES: usize = CHECKSUM.len() + 64 + 1;
 /// A head has some hundred bytes; the name of a cluster at most 1 KiB, in JSON up to six times as much.
-const MAX_HEAD_BYTES: u64 = 16 << 10;
+pub(super) const MAX_HEAD_BYTES: u64 = 16 << 10;
 
 /// What a backup says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) cluster: String,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) group: u64,
     pub(crate) cluster_version: u16,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) requires_token: bool,
@@ -41,8 +45,8 @@ pub(crate) struct Head {
     pub(crate) bytes: u64,
 }
 
-fn is_zero(version: &u16) -> bool {
-    *version == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 fn unknown() -> u64 {
@@ -104,17 +108,25 @@ pub(crate) fn last_line(hasher: Sha256) -> String {
     format!("{CHECKSUM}{hex}\n")
 }
 
-/// The head of a backup, or why it is no whole backup. `content` gets the snapshot in pieces, before the
-/// checksum is known. The head that this returns always has the length.
+/// As many bytes as the first line of a backup has.
+pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+    let mut first = Vec::new();
+    input.take(FIRST_LINE.len() as u64).read_to_end(&mut first).map(|_| first)
+}
+
+/// Gets the number of a group, and a piece of its snapshot.
+pub(crate) type GroupContent<'a> = &'a mut dyn FnMut(u64, &[u8]) -> io::Result<()>;
+
+/// The head of the backup that begins with the line `first`, or why it is no whole backup. `content` gets the
+/// snapshot in pieces, before the checksum is known. The head that this returns always has the length.
 ///
 /// # Errors
 /// If it cannot be read, or `content` fails.
-pub(crate) fn read(
-    mut input: impl BufRead,
-    content: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+pub(super) fn read(
+    first: &[u8],
+    input: &mut dyn BufRead,
+    content: GroupContent<'_>,
 ) -> io::Result<Result<Head, String>> {
-    let mut first = Vec::new();
-    input.by_ref().take(FIRST_LINE.len() as u64).read_to_end(&mut first)?;
     let is_in_pieces = first == FIRST_LINE_OF_PIECES.as_bytes();
     if first != FIRST_LINE.as_bytes() && !is_in_pieces {
         let other = first.starts_with(b"openraft backup ");
@@ -125,7 +137,7 @@ pub(crate) fn read(
         }));
     }
     let mut line = Vec::new();
-    input.by_ref().take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
+    input.take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
     let mut head: Head = match serde_json::from_slice::<Head>(&line) {
         Ok(head) if is_unknown(&head.bytes) == is_in_pieces => head,
         Ok(_) => return Ok(Err("its second line is damaged: it does not fit the first".to_owned())),
@@ -138,8 +150,10 @@ pub(crate) fn read(
             ClusterVersion::NEWEST
         )));
     }
-    let mut hasher = Sha256::new().chain_update(&first).chain_update(&line);
-    let mut copying = Copying { input: &mut input, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
+    let mut hasher = Sha256::new().chain_update(first).chain_update(&line);
+    let (group, mut reader) = (head.group, &mut *input);
+    let content = &mut |piece: &[u8]| content(group, piece);
+    let mut copying = Copying { input: &mut reader, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
     if is_in_pieces {
         let Some(bytes) = copying.pieces(content)? else { return Ok(Err(END_IS_MISSING.to_owned())) };
         head.bytes = bytes;
@@ -153,19 +167,23 @@ pub(crate) fn read(
             )));
         }
     }
+    Ok(check_last_line(input, hasher)?.map(|()| head))
+}
+
+/// Reads the line with the checksum of what `hasher` has got.
+pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Sha256) -> io::Result<Result<(), String>> {
     let mut last = Vec::new();
-    input.take(CHECKSUM_BYTES as u64 + 1).read_to_end(&mut last)?;
-    let expected = last_line(hasher);
-    Ok(if last == expected.as_bytes() {
-        Ok(head)
-    } else if last.len() < CHECKSUM_BYTES {
-        Err(END_IS_MISSING.to_owned())
-    } else {
-        Err("it is damaged: its checksum does not match. Copy it again, or take an earlier one".to_owned())
+    input.take(CHECKSUM_BYTES as u64).read_to_end(&mut last)?;
+    Ok(match last == last_line(hasher).as_bytes() {
+        true => Ok(()),
+        false if last.len() < CHECKSUM_BYTES => Err(END_IS_MISSING.to_owned()),
+        false => Err(OTHER_CHECKSUM.to_owned()),
     })
 }
 
-const END_IS_MISSING: &str =
+pub(super) const OTHER_CHECKSUM: &str =
+    "it is damaged: its checksum does not match. Copy it again, or take an earlier one";
+pub(super) const END_IS_MISSING: &str =
     "it is only a part of a backup: its end is missing. Copy it again, or take an earlier one";
 
 type Content<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;

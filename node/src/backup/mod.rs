@@ -1,9 +1,11 @@
 //! Backups: the state of an application as one file with a checksum, and a new cluster from such a file.
 //!
-//! `take` gets a backup from a running node, and `format` has its bytes. `restore` makes a store from it,
-//! which `target` puts into the node's directory.
+//! `take` gets the backup of one replica, and `format` has its bytes. `gather` gets those of all groups, and `bundle`
+//! has them in one file. `restore` makes a store from it, which `target` puts into the node's directory.
 
+pub(crate) mod bundle;
 pub(crate) mod format;
+mod gather;
 #[cfg(feature = "sled")]
 mod restore;
 mod take;
@@ -18,10 +20,11 @@ use openraft_adapters::system::fs::File;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_client::ReadError;
 use openraft_core::Fatal;
-use openraft_engine::{ClusterVersion, LogId};
+use openraft_engine::LogId;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::OpenError;
 
+use self::format::{GroupContent, Head};
 use crate::app::pipe::CHUNK_BYTES;
 
 /// Why there is no backup, or why it was not restored.
@@ -37,7 +40,7 @@ pub enum BackupError {
         /// Why.
         reason: String,
     },
-    /// The cluster has groups. A backup holds only the group 0, so their data would be missing from it.
+    /// The cluster has groups, and one of them would or might be missing from the backup.
     #[error("{reason}")]
     HasGroups {
         /// Which groups, and on which nodes.
@@ -91,16 +94,19 @@ pub struct Backup {
     pub file: PathBuf,
     /// The name of the cluster that it was taken from.
     pub cluster: String,
-    /// The last entry whose effect is in it.
+    /// The last entry of the group 0 whose effect is in it.
     pub last_log_id: LogId<u64>,
-    /// The length of the application's snapshot in it.
+    /// The length of the application's snapshots in it, of all groups together.
     pub bytes: u64,
+    /// The other groups in it, in ascending order. Each was saved at a moment of its own.
+    pub groups: Vec<u64>,
     /// Whether its cluster required the token. Then the restored node starts only with one, which may be a
     /// new one.
     pub requires_token: bool,
     /// The version of the application in its cluster. The restored node starts only with a program that knows it.
     pub app_version: u16,
-    version: ClusterVersion,
+    /// Of all groups.
+    heads: Vec<Head>,
 }
 
 impl Backup {
@@ -110,30 +116,20 @@ impl Backup {
     /// If it cannot be read, is no backup, is only a part of one, or a newer release wrote it.
     pub async fn open(file: impl AsRef<Path>) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
-        on_disk(move || Self::read(file, &mut |_| Ok(()))).await
+        on_disk(move || Self::read(file, &mut |_, _| Ok(()))).await
     }
 
-    /// Like [`open`](Self::open), and passes the snapshot to `content` in pieces. Blocks.
-    fn read(file: PathBuf, content: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<Self, BackupError> {
+    /// Like [`open`](Self::open), and passes the snapshots to `content` in pieces. Blocks.
+    fn read(file: PathBuf, content: GroupContent<'_>) -> Result<Self, BackupError> {
         let found = File::open(&file)
-            .and_then(|opened| format::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
+            .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
-            Ok(Ok(format::Head {
-                cluster,
-                cluster_version,
-                requires_token,
-                app_version,
-                last_log_id,
-                bytes,
-            })) => Ok(Self {
-                file,
-                cluster,
-                last_log_id,
-                bytes,
-                requires_token,
-                app_version,
-                version: ClusterVersion(cluster_version),
-            }),
+            Ok(Ok(heads)) => {
+                let Head { cluster, requires_token, app_version, last_log_id, .. } = heads[0].clone();
+                let bytes = heads.iter().map(|head| head.bytes).sum();
+                let groups = heads[1..].iter().map(|head| head.group).collect();
+                Ok(Self { file, cluster, last_log_id, bytes, groups, requires_token, app_version, heads })
+            }
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),
         }

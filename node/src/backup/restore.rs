@@ -6,10 +6,11 @@ use std::path::Path;
 use bytes::Bytes;
 use openraft_adapters::system::fs::{self, Entry};
 use openraft_adapters::system::thread::block_on;
-use openraft_adapters::{IdentityStore, SnapshotMetaOf, flushed};
-use openraft_engine::{BasicNode, Membership, StoredMembership};
-use openraft_storage_sled::{SledOptions, SledStore, SnapshotWriter};
+use openraft_adapters::{GroupRecord, GroupStage, IdentityStore, SnapshotMetaOf, StorageError, flushed};
+use openraft_engine::{BasicNode, ClusterVersion, Membership, StoredMembership};
+use openraft_storage_sled::{SledOptions, SledStore};
 
+use super::format::Head;
 use super::target::Target;
 use super::{Backup, BackupError, on_disk};
 use crate::builder::check;
@@ -20,7 +21,7 @@ use crate::parts::GROUP;
 const PIECES_AHEAD: usize = 4;
 
 impl Backup {
-    /// Makes the directory of a node that is the only member of a new cluster, with the state of the backup.
+    /// Makes the directory of a node that is the only member of a new cluster, with all groups of the backup.
     /// Start the node on it, and let others [`join`](crate::NodeBuilder::join). Restore on one machine only:
     /// each call makes a cluster with an id of its own, whose nodes and those of any other refuse each other.
     ///
@@ -60,54 +61,76 @@ impl Backup {
         .await
     }
 
-    /// Creates a store in `dir` with the snapshot, and with what makes a cluster of its node. Closes it
+    /// Creates a store in `dir` with the snapshots, and with what makes a cluster of its node. Closes it
     /// again.
     async fn build(&self, dir: &Path, options: SledOptions<u64>, node: BasicNode) -> Result<(), BackupError> {
         let dir = dir.to_owned();
         let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
-        let replica = store.identity().replica;
-        let member = [(replica.node_id, replica.store_id, node.clone())];
-        let membership = Membership::new_initial(member)
-            .with_version(self.version)
-            .with_token_required(self.requires_token)
-            .with_app_version(self.app_version);
-        let meta = SnapshotMetaOf::<AnyTypes> {
-            last_log_id: Some(self.last_log_id),
-            membership: StoredMembership::new(self.last_log_id, membership),
-            snapshot_id: self.last_log_id.to_string(),
-        };
-        self.copy_to(store.snapshots(GROUP).writer(meta)).await?;
-        flushed(|io| store.log(GROUP).purge(self.last_log_id, io)).await?;
+        self.copy_to(&store, &node).await?;
         store.found_new_cluster(node).await?;
         Ok(())
     }
 
-    /// Writes the snapshot. The file is checked again on the way: a newer backup may have replaced it since
+    /// Writes all groups. The file is checked again on the way: a newer backup may have replaced it since
     /// it was opened.
-    async fn copy_to(&self, mut writer: SnapshotWriter<AnyTypes>) -> Result<(), BackupError> {
+    async fn copy_to(&self, store: &SledStore<AnyTypes>, node: &BasicNode) -> Result<(), BackupError> {
         let (pieces, mut content) = tokio::sync::mpsc::channel(PIECES_AHEAD);
         let file = self.file.clone();
         let reading = on_disk(move || {
-            Self::read(file, &mut |piece| {
-                block_on(pieces.send(Bytes::copy_from_slice(piece))).map_err(io::Error::other)
+            Self::read(file, &mut |group, piece| {
+                block_on(pieces.send((group, Bytes::copy_from_slice(piece)))).map_err(io::Error::other)
             })
         });
         let writing = async move {
-            while let Some(piece) = content.recv().await {
-                writer.write(piece).await?;
+            let mut next = content.recv().await;
+            for head in &self.heads {
+                let mut writer = store.snapshots(head.group).writer(described(head, store, node));
+                while let Some((_, piece)) = next.take_if(|(group, _)| *group == head.group) {
+                    writer.write(piece).await?;
+                    next = content.recv().await;
+                }
+                writer.finish().await?;
+                finish_group(head, store).await?;
             }
-            Ok::<_, BackupError>(writer)
+            // Only another file has more.
+            while content.recv().await.is_some() {}
+            Ok::<_, BackupError>(())
         };
         // If writing fails, reading does too, and says less.
-        let (writer, read) = futures::join!(writing, reading);
-        let writer = writer?;
+        let (written, read) = futures::join!(writing, reading);
+        written?;
         if read? != *self {
             return Err(self.refused("another backup has replaced it since it was checked: restore it again"));
         }
-        Ok(writer.finish().await?)
+        Ok(())
     }
 
     fn refused(&self, reason: &str) -> BackupError {
         BackupError::Damaged { file: self.file.clone(), reason: reason.to_owned() }
     }
+}
+
+/// The description of the snapshot of a group whose only member is the node of `store`.
+fn described(head: &Head, store: &SledStore<AnyTypes>, node: &BasicNode) -> SnapshotMetaOf<AnyTypes> {
+    let replica = store.identity().replica;
+    let membership = Membership::new_initial([(replica.node_id, replica.store_id, node.clone())])
+        .with_version(ClusterVersion(head.cluster_version))
+        .with_token_required(head.requires_token)
+        .with_app_version(head.app_version);
+    SnapshotMetaOf::<AnyTypes> {
+        last_log_id: Some(head.last_log_id),
+        membership: StoredMembership::new(head.last_log_id, membership),
+        snapshot_id: head.last_log_id.to_string(),
+    }
+}
+
+/// Gives a group that has its snapshot a log and a record. The new cluster then gives it its ids.
+async fn finish_group(head: &Head, store: &SledStore<AnyTypes>) -> Result<(), StorageError> {
+    flushed(|io| store.log(head.group).purge(head.last_log_id, io)).await?;
+    if head.group == GROUP {
+        return Ok(());
+    }
+    let record =
+        GroupRecord { store_id: store.identity().replica.store_id, group_id: None, stage: GroupStage::Led };
+    openraft_adapters::GroupStore::record(store, head.group, Some(record)).await
 }

@@ -1,18 +1,16 @@
-//! A backup from a running node: a snapshot that is new enough, as a stream.
+//! The backup of one replica: a snapshot that is new enough, as a stream.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use openraft_adapters::StorageError;
-use openraft_client::Consistency;
-use openraft_engine::LogIdOptionExt;
+use openraft_engine::{LogId, LogIdOptionExt};
 
 use super::BackupError;
+use super::bundle::Pieces;
 use super::format::{Head, encoded};
 use crate::erased::raft::AnySnapshot;
 use crate::host::replica::Replica;
+use crate::parts::GROUP;
 
 /// How long to wait before looking again whether a snapshot is done.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -20,16 +18,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: u32 = 3;
 
 impl Replica {
-    /// See [`RaftNode::backup`](crate::RaftNode::backup).
-    pub(crate) fn backup(
+    /// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
+    pub(super) fn backup_up_to(
         &self,
-        consistency: Consistency,
-    ) -> BoxFuture<'_, Result<BoxStream<'static, Result<Bytes, StorageError>>, BackupError>> {
+        confirmed: Option<LogId<u64>>,
+    ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
         Box::pin(async move {
-            if let Some(reason) = self.why_no_backup().await {
-                return Err(BackupError::HasGroups { reason });
-            }
-            let end = match self.confirmed(consistency).await? {
+            let end = match confirmed {
                 Some(confirmed) => confirmed.index + 1,
                 // Its snapshots are made when they are asked for.
                 None if self.raft.has_state_on_disk() => 0,
@@ -43,6 +38,7 @@ impl Replica {
             };
             let head = Head {
                 cluster: self.host.cluster_name.clone(),
+                group: self.group().unwrap_or(GROUP),
                 // The content has the form of this version.
                 cluster_version: snapshot.meta.membership.membership.version().0,
                 requires_token: snapshot.meta.membership.membership.requires_token(),

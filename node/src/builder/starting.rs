@@ -190,6 +190,7 @@ impl Starting {
             planning: self.settings.planning.clone(),
             forwarder,
             dials: self.dials.clone(),
+            verdicts: Default::default(),
             gate: self.gate.clone(),
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,

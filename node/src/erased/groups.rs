@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_core::Fatal;
-use openraft_engine::{BasicNode, ClusterId, StoreId};
-use openraft_multi::{GroupError, GroupReplica, GroupStatus, MultiRaft, Standing};
+use openraft_engine::{BasicNode, ClusterId, LogId, StoreId};
+use openraft_multi::{GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, Standing};
 use tokio::sync::watch;
 
 use super::raft::AnyRaft;
@@ -58,6 +58,15 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
+    async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
+    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>>;
+    async fn refound(
+        &self,
+        group: u64,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError>;
     #[cfg(feature = "sled")]
     async fn discard(&self, copy: ReplicaCopy) -> Result<PathBuf, GroupError>;
     async fn shutdown(&self);
@@ -106,6 +115,24 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     async fn drop_if_removed(&self, group: u64) {
         MultiRaft::drop_if_removed(self, group).await;
+    }
+
+    async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
+        MultiRaft::halt(self, group, id).await
+    }
+
+    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>> {
+        MultiRaft::halted(self, group)
+    }
+
+    async fn refound(
+        &self,
+        group: u64,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError> {
+        MultiRaft::refound(self, group, old, id, store).await
     }
 
     #[cfg(feature = "sled")]

@@ -31,6 +31,7 @@ use crate::http::access::Gate;
 use crate::http::bodies::room::BodyMemory;
 use crate::observe::counters::Counters;
 use crate::observe::report::DiskCounters;
+use crate::observe::verdicts::Verdicts;
 use crate::order::forward::Forwarder;
 use crate::plan::Planning;
 use crate::token::requirement::{TokenNetwork, TokenRequirement};
@@ -64,6 +65,7 @@ pub(crate) struct Host {
     pub(crate) forwarder: Forwarder,
     /// Who could connect to whom.
     pub(crate) dials: Dials,
+    pub(crate) verdicts: Verdicts,
     /// Who may do what.
     pub(crate) gate: Arc<Gate>,
     /// The memory for the bodies of requests that are arriving.

@@ -25,9 +25,10 @@ use crate::members::holdings::HOLDINGS_PATH;
 use crate::members::rejoin::REJOIN_PATH;
 use crate::order::message::{MAX_CHANGE_BYTES, ORDER_PATH};
 use crate::order::receive::take_order;
+use crate::plan::recovery::replaced::REPLACED_PATH;
 
 /// The paths that only other nodes use. They need the role node.
-const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH];
+const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH, REPLACED_PATH];
 
 /// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests
 /// to `rest`. It does not keep the node alive.
@@ -121,7 +122,8 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
     }
 }
 
-/// Tells another member what this node has or whom it could dial, or takes its order to join again.
+/// Tells another member what this node has, whom it could dial or which ids are replaced, or takes its order to join
+/// again.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let is_order = request.uri().path() == REJOIN_PATH;
     let method = if is_order { "POST" } else { "GET" };
@@ -131,6 +133,9 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
     if request.uri().path() == DIALS_PATH {
         return json(&node.dial_report());
+    }
+    if request.uri().path() == REPLACED_PATH {
+        return json(&*node.replaced_ids());
     }
     if !is_order {
         return json(&node.holdings());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_client::api::GROUPS_PATH;
-use openraft_engine::{ClusterId, StoreId};
+use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::misfit::Unfit;
@@ -37,8 +37,8 @@ pub(crate) struct Holdings {
     pub(crate) of_an_earlier_release: bool,
 }
 
-/// A node's replica of a group. Of a replica that does not run, or is on a node of release 0.2.0, only `info`
-/// is known.
+/// A node's replica of a group. Of a replica that has failed, or is on a node of release 0.2.0, only `info`
+/// is known. One that is halted has its ids too.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HeldReplica {
     pub(crate) info: GroupInfo,
@@ -50,6 +50,8 @@ pub(crate) struct HeldReplica {
     /// Whether its own log says that a plan has made the group.
     #[serde(default)]
     pub(crate) is_planned: bool,
+    #[serde(default)]
+    pub(crate) last_log: Option<LogId<u64>>,
     pub(crate) unfit: Option<Unfit>,
 }
 
@@ -63,6 +65,7 @@ impl HeldReplica {
             held.store_id = Some(replica.raft.replica().store_id);
             held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();
             held.voter_sets = membership.voters().to_vec();
+            held.last_log = metrics.last_log;
             held.unfit = Unfit::of(&metrics);
         }
         Self { info: group_info::info(group, status), ..held }
@@ -134,8 +137,23 @@ impl Replica {
     pub(crate) fn holdings(&self) -> Holdings {
         let groups = self.host.group_statuses().into_iter();
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
-        let held =
-            |(group, status)| HeldReplica { is_planned: is_planned(group), ..HeldReplica::of(group, status) };
+        let held = |(group, status)| {
+            let held = HeldReplica { is_planned: is_planned(group), ..HeldReplica::of(group, status) };
+            match self
+                .host
+                .groups()
+                .filter(|_| held.store_id.is_none())
+                .and_then(|groups| groups.halted(group))
+            {
+                Some(it) => HeldReplica {
+                    group_id: Some(it.group_id),
+                    store_id: Some(it.store_id),
+                    last_log: it.last_log_id,
+                    ..held
+                },
+                None => held,
+            }
+        };
         let groups = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
         let metrics = self.raft.metrics();

@@ -17,6 +17,7 @@ use prometheus_client::registry::{Registry, Unit};
 use super::counters::{Label, label};
 use crate::erased::metrics::Follower;
 use crate::host::replica::Replica;
+use crate::members::census::health::Verdict;
 
 /// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
@@ -203,6 +204,7 @@ impl Replica {
             "Those of them whose replica could not start, or has stopped",
             failed.count(),
         );
+        self.show_verdict(&mut shown);
         if let Some(tls) = &self.host.tls {
             let ends = tls.certificate_ends().into_iter();
             let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));
@@ -218,6 +220,24 @@ impl Replica {
         let mut text = String::new();
         prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
         text
+    }
+
+    fn show_verdict(&self, shown: &mut Exposition) {
+        let Some((age, health)) = self.last_verdict() else { return };
+        let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
+        let verdicts = verdicts.map(|it| (label("verdict", &it), i64::from(health.verdict == Some(it))));
+        shown.gauges("cluster_verdict", "1 for the verdict on the whole cluster", verdicts);
+        shown.gauge("cluster_verdict_age_seconds", "How long ago the members were asked", age.as_secs());
+        let help = "How many more nodes may fail before a group loses its majority";
+        shown.gauge("cluster_bears_failures", help, health.bears_failures);
+        let groups = [
+            ("all", health.groups),
+            ("without_leader", health.leaderless.len()),
+            ("too_few_replicas", health.too_few_replicas.len()),
+            ("moving", health.moving.len()),
+        ];
+        let groups = groups.map(|(state, count)| (label("state", &state), count));
+        shown.gauges("cluster_groups", "The groups of the whole cluster", groups);
     }
 
     fn show_states(&self, shown: &mut Exposition) {

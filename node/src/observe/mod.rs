@@ -8,3 +8,4 @@ mod readiness;
 mod reasons;
 pub(crate) mod report;
 pub(crate) mod status;
+pub(crate) mod verdicts;

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
+use hyper::body::Incoming;
+use hyper::{Method, Response, StatusCode};
 use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_client::api::{Code, Effect, ErrorBody, STATUS_PATH};
@@ -36,6 +37,8 @@ pub(crate) struct Forwarder {
     /// Its connections stay open, so they work when no new one can be made. Unlike a shared one, an unused
     /// one does not delay the shutdown of the other node.
     regular: Exchange,
+    /// For backups, which must not fill the windows of other requests. Its connection ends if the node falls silent.
+    downloads: Exchange,
     budget: OrderBudget,
     /// The nodes that have not answered the requests of clients.
     #[cfg(feature = "routes")]
@@ -54,6 +57,7 @@ impl Forwarder {
             orders: exchange(Connections::Shared),
             questions: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
+            downloads: exchange(Connections::Shared),
             budget,
             #[cfg(feature = "routes")]
             suspects: Arc::default(),
@@ -81,6 +85,11 @@ impl Forwarder {
     /// The same on a new connection, to find out whether one can be made.
     pub(crate) async fn dial(&self, address: &str, within: Duration) -> Result<Answer, NoAnswer> {
         self.questions.ask_once_connected(address, of_a_peer(Method::GET, DIALS_PATH), within).await
+    }
+
+    /// Asks the node at `address` for a long answer, and returns when that begins.
+    pub(crate) async fn download(&self, address: &str, path: String) -> Result<Response<Incoming>, NoAnswer> {
+        self.downloads.open(address, of_a_peer(Method::GET, path)).await
     }
 
     /// Sends `message` in JSON to the node at `address`, and waits `within` for its answer.

@@ -54,6 +54,7 @@ impl Replica {
             let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is no member")))?;
             let row = view.node(node).unwrap_or(NodeRow {
                 store,
+                address: view.address_of(node).unwrap_or_default().to_owned(),
                 zone: None,
                 may_vote: false,
                 state: NodeState::Up,

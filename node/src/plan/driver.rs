@@ -1,23 +1,21 @@
 //! The driver: begins the plan and changes it, while this node leads the group 0.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use openraft_adapters::{PlanEdit, PlanTable};
-use openraft_client::{Consistency, SlotMap};
-use openraft_engine::{ChangePrecondition, ClusterVersion, LogId, MembershipChange};
+use openraft_adapters::PlanEdit;
+use openraft_client::Consistency;
+use openraft_engine::{ChangePrecondition, LogId, MembershipChange};
 
+use super::beginning::Existing;
 use super::pace::pause_of_a_round;
-use super::rows::{self, LAYOUT, Layout, NODE};
+use super::rows::NODE;
 use super::silence::{Presence, Presences, Silences, is_unheard};
 use super::view::{View, submit};
 use super::{GroupPlan, Planning, placing, voters};
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::members::census::CENSUS_WITHIN;
-use crate::members::sets::named;
 use crate::order::message::VoterCheck;
 
 /// The pause after an attempt that has failed.
@@ -41,13 +39,11 @@ async fn lead(node: &Replica, planning: &Planning) {
     let env = &node.host.env;
     let (first, view) = loop {
         match begin(node, planning).await {
-            Ok(begun) => break begun,
-            Err(reason) => *planning.obstacle.lock() = Some(reason),
+            Some(begun) => break begun,
+            None => env.sleep(RETRY_AFTER).await,
         }
-        env.sleep(RETRY_AFTER).await;
     };
-    *planning.obstacle.lock() = None;
-    let repair_after = planning.settings.wish.unwrap_or(GroupPlan::new(1, 1)).repair_after;
+    let repair_after = planning.settings.wish.unwrap_or(GroupPlan::deferred()).repair_after;
     let silences = Silences::new(&view, repair_after, env.now());
     let mut driver =
         Driver { node, planning, first, silences, idle_at: None, presences: Presences::default() };
@@ -60,53 +56,16 @@ async fn lead(node: &Replica, planning: &Planning) {
     }
 }
 
-/// Writes the layout, unless there is one. Returns an entry of this leadership, and the plan.
-async fn begin(node: &Replica, planning: &Planning) -> Result<(Option<LogId<u64>>, View), String> {
-    let first = node.confirmed(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-    if let (None, Some(wish)) = (planning.present_view(node), planning.settings.wish) {
-        let layout = first_layout(node, wish).await?;
-        let edit = rows::write(&PlanTable::default(), LAYOUT, &layout);
-        submit(node, vec![edit]).await.map_err(|error| error.to_string())?;
-        tracing::info!(groups = wish.groups, replicas = wish.replicas, "the cluster has a plan of groups");
+/// Begins the plan, unless there is one. Returns an entry of this leadership, and the plan.
+async fn begin(node: &Replica, planning: &Planning) -> Option<(Option<LogId<u64>>, View)> {
+    match (planning.present_view(node), planning.settings.size()) {
+        // The status shows why this fails.
+        (None, Some(size)) => node.begin_plan(size, Existing::Refused).await.ok()?,
+        (None, None) => planning.until_begun(node).await,
+        (Some(_), _) => {}
     }
-    Ok((first, planning.confirmed_view(node).await?.ok_or("the plan was not written")?))
-}
-
-/// Fails with the reason if the plan cannot begin.
-async fn first_layout(node: &Replica, wish: GroupPlan) -> Result<Layout, String> {
-    if node.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
-        return Err(format!(
-            "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
-            ClusterVersion::PLAN
-        ));
-    }
-    let census = node.census(None, CENSUS_WITHIN).await;
-    let silent: BTreeSet<u64> =
-        census.members.keys().filter(|id| !census.answers.contains_key(id)).copied().collect();
-    if !silent.is_empty() {
-        return Err(format!("{} must answer first", named("node", &silent)));
-    }
-    let cluster = node.cluster_id().ok_or("the node has ended")?;
-    let held = || census.answers.values().flat_map(|node| &node.groups);
-    // A recovery may have kept planned groups, and lost the entries of the plan.
-    let kept: BTreeSet<u64> = held().filter(|held| held.is_planned).map(|held| held.info.group).collect();
-    let begun_by = kept.is_empty().then_some(cluster);
-    let layout = Layout { slots: SlotMap::even(wish.groups), replicas: wish.replicas, begun_by };
-    if let Some(last) = kept.last().filter(|last| !layout.groups().contains(last)) {
-        return Err(format!(
-            "the group {last} was in a larger plan: run the program that asked for that one"
-        ));
-    }
-    let own =
-        held().filter(|held| kept.is_empty() || held.group_id != Some(cluster)).map(|held| held.info.group);
-    let taken: BTreeSet<u64> = own.filter(|group| layout.groups().contains(group)).collect();
-    match taken.is_empty() {
-        true => Ok(layout),
-        false => Err(format!(
-            "the program has created {} itself, and a plan cannot take over groups",
-            named("group", &taken)
-        )),
-    }
+    let first = node.confirmed(Consistency::Linearizable).await.ok()?;
+    Some((first, planning.confirmed_view(node).await.ok()??))
 }
 
 struct Driver<'a> {
@@ -182,8 +141,10 @@ impl Driver<'_> {
     }
 }
 
+/// A row stays while its node is a member of a group: a recovery of that group needs the address.
 fn rows_of_removed_nodes(view: &View) -> impl Iterator<Item = PlanEdit> {
     let keys = view.table.rows().iter().map(|row| row.key).take_while(|(kind, _)| *kind <= NODE);
-    keys.filter(|(kind, node)| *kind == NODE && view.store_of(*node).is_none())
-        .map(|key| view.table.edit(key, None))
+    let is_gone =
+        |node: u64| view.store_of(node).is_none() && view.groups().all(|(_, row)| row.seat(node).is_none());
+    keys.filter(move |(kind, node)| *kind == NODE && is_gone(*node)).map(|key| view.table.edit(key, None))
 }

@@ -6,11 +6,11 @@ use openraft_engine::{ClusterId, Replica as Store};
 use openraft_multi::GroupError;
 
 use super::Planning;
-use super::rows::{GROUP, NodeState, OPEN, is_marked};
+use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::view::View;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::members::census::Census;
+use crate::members::census::{Census, Planned};
 use crate::members::sets::named;
 
 impl Planning {
@@ -20,9 +20,12 @@ impl Planning {
     }
 
     /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
-    /// given up until it is complete. Another group with its number is a twin.
+    /// given up until it is complete, unless the plan has adopted it. Another group with its number is a twin.
     pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
-        self.is_open(group) || !(group_id.is_some_and(is_marked) || self.has(group))
+        let fits = |row: GroupRow| group_id.is_some_and(|id| row.stage == Stage::Complete(id));
+        self.is_open(group)
+            || (!group_id.is_some_and(is_marked)
+                && rows::read(&self.tables.table(0), (GROUP, group)).is_none_or(fits))
     }
 
     /// Waits until it may.
@@ -30,11 +33,6 @@ impl Planning {
         if !self.lets_serve(group, group_id) {
             self.tables.until_filled(group).await;
         }
-    }
-
-    /// Whether the plan has placed `group`, as far as this node has applied.
-    pub(crate) fn has(&self, group: u64) -> bool {
-        self.tables.table(0).get((GROUP, group)).is_some()
     }
 
     /// Whether `group` may admit the replica `new`. `own` are the metrics of this node in the group 0.
@@ -70,10 +68,14 @@ impl Replica {
         self.host.planning.as_ref()?.present_view(self)
     }
 
+    pub(crate) fn has_plan(&self) -> bool {
+        self.present_plan().is_some()
+    }
+
     /// Refuses a call of the program that would create, join, leave or destroy a group of the plan.
     pub(crate) fn check_not_planned(&self, group: u64) -> Result<(), GroupError> {
         let Some(planning) = &self.host.planning else { return Ok(()) };
-        let wished = planning.settings.wish.map(|wish| wish.groups);
+        let wished = planning.settings.size().map(|size| size.groups);
         match self.present_plan().map(|view| view.layout.slots.groups).or(wished) {
             Some(last) if (1..=last.into()).contains(&group) => Err(GroupError::Refused {
                 group,
@@ -114,10 +116,19 @@ impl Replica {
         }
     }
 
-    /// The groups that the plan has, each with the members that may have its data.
-    pub(crate) fn planned_groups(&self) -> BTreeMap<u64, Vec<u64>> {
+    /// The groups that the plan has.
+    pub(crate) fn planned_groups(&self) -> BTreeMap<u64, Planned> {
         let Some(view) = self.present_plan() else { return BTreeMap::new() };
-        let holders = |group| view.group(group).filter(|row| row.is_complete()).map(|row| view.holders(&row));
-        view.layout.groups().map(|group| (group, holders(group).unwrap_or_default())).collect()
+        let replicas = view.node_ids().count().min(view.layout.replicas.into());
+        let planned = |group| {
+            let row = view.group(group).filter(|row| row.is_complete())?;
+            Some(Planned {
+                id: row.id(),
+                holders: view.holders(&row),
+                replicas,
+                is_settled: view.is_settled(&row),
+            })
+        };
+        view.layout.groups().map(|group| (group, planned(group).unwrap_or_default())).collect()
     }
 }

@@ -14,7 +14,11 @@ use openraft_engine::{BasicNode, ClusterId, StoreId, Timestamp};
 use super::Planning;
 use super::pace::{Pace, pause_of_a_round};
 use super::placing::MOVES_PER_NODE;
-use super::rows::{GroupRow, NodeRow, NodeState, Seat, Stage, marked_id};
+use super::recovery::{
+    self,
+    steps::{Halted, RecoveryStep},
+};
+use super::rows::{GroupRow, NodeRow, NodeState, Seat, Stage, draw};
 use super::steps::{self, Held, Me, Step};
 use super::tending::Tended;
 use super::view::{View, submit};
@@ -34,7 +38,7 @@ const REACHED_WITHIN: Duration = Duration::from_secs(10);
 const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
-    planning.tables.until_filled(0).await;
+    planning.until_begun(node).await;
     let mut keeper =
         Keeper { node, planning, pace: Pace::default(), waiting_since: BTreeMap::new(), last_group: 0 };
     let (mut seen, mut rounds_left) = (None::<(View, u64)>, 0_u32);
@@ -62,6 +66,7 @@ enum Local {
     Runs(Held, Arc<dyn AnyRaft>),
     /// It has failed, or takes no part. An operator must look at it.
     Useless,
+    Halted(Halted),
     /// It is about to be deleted.
     Removed,
 }
@@ -101,12 +106,20 @@ impl Keeper<'_> {
                 continue;
             }
             self.pace.note(group, &step, now);
-            match locals.get(&group) {
-                Some(Local::Runs(held, raft)) => {
+            match (locals.get(&group), step) {
+                (_, Step::Recover(RecoveryStep::Inherit)) => {
+                    edits.push(view.set_group(group, &recovery::steps::inherited(row, me, draw()?, draw()?)));
+                }
+                (_, Step::Recover(step)) => {
+                    actions.push(
+                        recovery::take(node, groups, group, step).map(move |done| (group, done)).boxed(),
+                    );
+                }
+                (Some(Local::Runs(held, raft)), step) => {
                     let replica = Tended { node, groups, view: &view, group, held, raft: &**raft };
                     actions.push(replica.take(step).map(move |done| (group, done)).boxed());
                 }
-                _ => {
+                (_, step) => {
                     let (edit, new) = NewReplica::claim(&view, group, row, me, &step)?;
                     edits.push(edit);
                     claimed.push(new);
@@ -141,7 +154,9 @@ impl Keeper<'_> {
     fn look(&mut self, groups: &dyn AnyGroups) -> Locals {
         let (now, before) = (self.node.host.env.now(), std::mem::take(&mut self.waiting_since));
         let mut local = |group: u64, status| {
-            let AnyGroupStatus::Running(replica) = status else { return Local::Useless };
+            let AnyGroupStatus::Running(replica) = status else {
+                return groups.halted(group).map_or(Local::Useless, |halted| Local::Halted(halted.into()));
+            };
             let metrics = replica.raft.metrics();
             if metrics.is_broken() {
                 return Local::Useless;
@@ -192,6 +207,7 @@ impl Keeper<'_> {
                 None => steps::without_replica(view, &row, me),
                 Some(Local::Runs(held, _)) => steps::with_replica(view, &row, me, held),
                 Some(Local::Useless) => steps::with_useless_replica(view, &row, me),
+                Some(Local::Halted(halted)) => recovery::steps::of_halted(view, &row, me, halted),
                 Some(Local::Removed) => None,
             };
             let Some(step) = step else { continue };
@@ -218,7 +234,8 @@ impl Keeper<'_> {
             state => state.unwrap_or(NodeState::Up),
         };
         let (zone, may_vote) = (self.planning.settings.zone.clone(), self.node.host.rejoining.promote);
-        Some(NodeRow { store: me.store, zone, may_vote, state })
+        let address = view.address_of(me.id)?.to_owned();
+        Some(NodeRow { store: me.store, address, zone, may_vote, state })
             .filter(|row| view.node(me.id).as_ref() != Some(row))
     }
 }
@@ -240,9 +257,6 @@ impl NewReplica {
         me: Me,
         step: &Step,
     ) -> Result<(PlanEdit, Self), String> {
-        let draw = || {
-            openraft_adapters::system::random().map(u128::from_le_bytes).map_err(|error| error.to_string())
-        };
         let store = StoreId(draw()?);
         let (group_id, members) = match (step, row.id()) {
             (Step::Join(holders), Some(group_id)) => (
@@ -250,7 +264,7 @@ impl NewReplica {
                 holders.iter().filter_map(|node| view.address_of(*node)).map(BasicNode::new).collect(),
             ),
             (Step::Found, None) => {
-                let group_id = marked_id(draw()?);
+                let group_id = row.next_id(draw()?);
                 (row.stage, row.seats) =
                     (Stage::Created(group_id), vec![Seat { node: me.id, store, votes: true }]);
                 (group_id, Vec::new())

@@ -2,18 +2,22 @@
 //! `docs/internals/plan.md` has its rules and the reasons for them.
 //!
 //! - `rows`: what is stored. `view`: the rows together with the members of the cluster.
+//! - `beginning`: the first entries, which may adopt groups that the program has created.
 //! - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
 //!   are dead, by `placing` where replicas go, and by `voters` who votes in the group 0.
 //! - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
 //!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
+//! - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
 //! - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
 
+pub(crate) mod beginning;
 pub(crate) mod drain;
 mod driver;
 mod guards;
 mod keeper;
 mod pace;
 mod placing;
+pub(crate) mod recovery;
 mod retirement;
 #[cfg(feature = "routes")]
 mod routes;
@@ -37,6 +41,8 @@ use openraft_client::SLOTS;
 use parking_lot::Mutex;
 
 pub use self::rows::NodeState;
+#[cfg(any(feature = "sled", feature = "routes"))]
+pub(crate) use self::rows::generation;
 pub(crate) use self::silence::hears;
 use crate::host::Phase;
 use crate::host::replica::Replica;
@@ -45,11 +51,29 @@ use crate::host::replica::Replica;
 const MAX_REPLICAS: u8 = 9;
 const MAX_ZONE_BYTES: usize = 256;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) groups: u16,
+    pub(crate) replicas: u8,
+}
+
+impl Size {
+    fn check(self) -> Result<(), String> {
+        let Self { groups, replicas } = self;
+        match (1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas) {
+            true => Ok(()),
+            false => Err(format!(
+                "a plan has 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas, and not {groups} with {replicas}"
+            )),
+        }
+    }
+}
+
 /// How many groups a cluster has, and how many replicas each. For [`NodeBuilder::plan`](crate::NodeBuilder::plan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupPlan {
-    groups: u16,
-    replicas: u8,
+    /// `None` if the program begins the plan itself.
+    size: Option<Size>,
     repair_after: Duration,
 }
 
@@ -57,7 +81,13 @@ impl GroupPlan {
     /// The groups 1 to `groups`, at most 16,384. Each has `replicas` replicas, at most 9, or one on every node if
     /// there are fewer nodes. Neither number can be changed later.
     pub fn new(groups: u16, replicas: u8) -> Self {
-        Self { groups, replicas, repair_after: Duration::from_secs(600) }
+        Self { size: Some(Size { groups, replicas }), ..Self::deferred() }
+    }
+
+    /// A plan whose numbers the program gives later, with [`RaftNode::begin_plan`](crate::RaftNode::begin_plan) or
+    /// [`adopt_groups`](crate::RaftNode::adopt_groups).
+    pub fn deferred() -> Self {
+        Self { size: None, repair_after: Duration::from_secs(600) }
     }
 
     /// After this time of silence, the replicas of a node are made again on other nodes. Default: ten minutes. It
@@ -76,14 +106,12 @@ pub(crate) struct PlanSettings {
 }
 
 impl PlanSettings {
+    fn size(&self) -> Option<Size> {
+        self.wish?.size
+    }
+
     pub(crate) fn check(&self) -> Result<(), String> {
-        if let Some(GroupPlan { groups, replicas, .. }) = self.wish
-            && !((1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas))
-        {
-            return Err(format!(
-                "a plan has 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas, and not {groups} with {replicas}"
-            ));
-        }
+        self.size().map_or(Ok(()), Size::check)?;
         match self.zone.as_ref().filter(|zone| zone.is_empty() || zone.len() > MAX_ZONE_BYTES) {
             Some(zone) => {
                 Err(format!("the name of a zone has 1 to {MAX_ZONE_BYTES} bytes, and not {}", zone.len()))
@@ -108,13 +136,19 @@ pub(crate) trait Tables: Send + Sync {
 pub(crate) struct Planning {
     tables: Box<dyn Tables>,
     settings: PlanSettings,
-    /// Why this node, as the leader, has not begun the plan.
+    /// Why this node has not begun the plan, as the leader or at the program's call.
     obstacle: Mutex<Option<String>>,
+    replaced: Mutex<recovery::replaced::LastAnswer>,
 }
 
 impl Planning {
     pub(crate) fn new(tables: impl Tables + 'static, settings: PlanSettings) -> Arc<Self> {
-        Arc::new(Self { tables: Box::new(tables), settings, obstacle: Mutex::default() })
+        Arc::new(Self {
+            tables: Box::new(tables),
+            settings,
+            obstacle: Mutex::default(),
+            replaced: Mutex::default(),
+        })
     }
 }
 
@@ -128,7 +162,8 @@ impl Replica {
                 if planning.settings.wish.is_none() {
                     planning.tables.until_filled(0).await;
                 }
-                futures::join!(driver::run(&node, &planning).boxed(), keeper::run(&node, &planning).boxed())
+                let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
+                futures::join!(driver.boxed(), keeper.boxed(), recovery::replaced::watch(&node).boxed())
             };
             tokio::select! {
                 biased;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use openraft_engine::Timestamp;
 
+use super::recovery::steps::RecoveryStep;
 use super::steps::Step;
 
 const SHORTEST: Duration = Duration::from_millis(200);
@@ -22,19 +23,25 @@ pub(super) fn pause_of_a_round(groups: u16) -> Duration {
 #[derive(Default)]
 pub(super) struct Pace(BTreeMap<u64, Taken>);
 
+type Kind = (Discriminant<Step>, Option<Discriminant<RecoveryStep>>);
+
+fn kind_of(step: &Step) -> Kind {
+    (discriminant(step), if let Step::Recover(step) = step { Some(discriminant(step)) } else { None })
+}
+
 struct Taken {
-    kind: Discriminant<Step>,
+    kind: Kind,
     again_at: Timestamp,
     pause: Duration,
 }
 
 impl Pace {
     pub(super) fn allows(&self, group: u64, step: &Step, now: Timestamp) -> bool {
-        self.0.get(&group).is_none_or(|taken| taken.kind != discriminant(step) || now >= taken.again_at)
+        self.0.get(&group).is_none_or(|taken| taken.kind != kind_of(step) || now >= taken.again_at)
     }
 
     pub(super) fn note(&mut self, group: u64, step: &Step, now: Timestamp) {
-        let kind = discriminant(step);
+        let kind = kind_of(step);
         let before = self.0.get(&group).filter(|taken| taken.kind == kind);
         let pause = before.map_or(SHORTEST, |taken| LONGEST.min(2 * taken.pause));
         self.0.insert(group, Taken { kind, again_at: now + pause, pause });

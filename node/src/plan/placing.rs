@@ -6,7 +6,8 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::ClusterId;
 use openraft_multi::preferred_leader;
 
-use super::rows::{GroupRow, NODE, NodeState};
+use super::recovery;
+use super::rows::{GROUP, GroupRow, NODE, NodeState, Stage};
 use super::silence::{Presence, Presences};
 use super::view::View;
 
@@ -15,13 +16,21 @@ pub(super) const MOVES_PER_NODE: usize = 4;
 
 /// The edits that bring the plan closer to what it should be.
 pub(super) fn decide(view: &View, presences: &Presences, cluster: ClusterId) -> Vec<PlanEdit> {
-    let creates = view.layout.begun_by == Some(cluster);
-    let mut rows: BTreeMap<u64, GroupRow> = view.groups().collect();
+    let (recovering, mut rows): (BTreeMap<u64, GroupRow>, BTreeMap<u64, GroupRow>) =
+        view.groups().partition(|(_, row)| row.recovery_in(cluster).is_some());
     // A group of which no member of the cluster has a replica stays as it is: nobody could be joined.
-    rows.retain(|_, row| if row.is_complete() { !view.holders(row).is_empty() } else { creates });
+    rows.retain(|_, row| {
+        if row.is_complete() { !view.holders(row).is_empty() } else { view.may_create(row, cluster) }
+    });
     let mut placer = Placer::new(view, presences, &rows);
-    for group in view.layout.groups().filter(|_| creates) {
-        placer.create(group, view.group(group).as_ref());
+    for (group, row) in recovering {
+        recovery::steps::emptied(view, &row, cluster).inspect(|row| placer.set(group, row));
+    }
+    for group in view.layout.groups() {
+        let is_new = view.layout.begun_by == Some(cluster) && view.table.get((GROUP, group)).is_none();
+        if let Some(row) = rows.get(&group).or(is_new.then_some(&GroupRow::default())) {
+            placer.create(group, row);
+        }
     }
     rows.retain(|_, row| row.is_complete());
     for reason in [Reason::Lost, Reason::Missing, Reason::Drained] {
@@ -146,10 +155,12 @@ impl<'a> Placer<'a> {
     }
 
     /// Places a new group. Begins anew with one that has lost a node before it was complete.
-    fn create(&mut self, group: u64, before: Option<&GroupRow>) {
+    fn create(&mut self, group: u64, before: &GroupRow) {
         let mut row = match before {
-            None if self.presences.are_known => GroupRow::default(),
-            Some(row) if !row.is_complete() && self.has_lost_a_node(row) => row.begun_anew(),
+            row if row.stage == Stage::Planned && row.wanted.is_empty() && self.presences.are_known => {
+                row.clone()
+            }
+            row if !row.is_complete() && self.has_lost_a_node(row) => row.begun_anew(),
             _ => return,
         };
         for node in std::mem::take(&mut row.wanted) {

@@ -2,7 +2,7 @@
 
 use openraft_adapters::{PlanEdit, PlanKey, PlanTable, codec};
 use openraft_client::SlotMap;
-use openraft_engine::{BasicNode, ClusterId, StoreId, StoredMembership};
+use openraft_engine::{BasicNode, ClusterId, LogId, StoreId, StoredMembership};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -18,13 +18,27 @@ pub(super) const OPEN: PlanKey = (3, 0);
 const ID_MARK: u128 = 0x706c_616e_6e65;
 const ID_MARK_MASK: u128 = (1 << 48) - 1;
 
-/// How many abandoned ids a row keeps.
-const ABANDONED_KEPT: usize = 32;
+/// The 16 bits above the mark count the ids that the group has had.
+const GENERATION_SHIFT: u32 = 48;
+
+/// How many abandoned ids a row keeps, and how many replaced ones.
+const IDS_KEPT: usize = 32;
 
 pub(super) type Members = StoredMembership<u64, BasicNode>;
 
-pub(super) fn marked_id(random: u128) -> ClusterId {
-    ClusterId(random & !ID_MARK_MASK | ID_MARK)
+/// Of two ids of one planned group in one cluster, the later one has the greater generation.
+pub(crate) fn generation(id: ClusterId) -> u16 {
+    if is_marked(id) { (id.0 >> GENERATION_SHIFT) as u16 } else { 0 }
+}
+
+pub(super) fn draw() -> Result<u128, String> {
+    openraft_adapters::system::random().map(u128::from_le_bytes).map_err(|error| error.to_string())
+}
+
+fn with_id(ids: &[ClusterId], id: Option<ClusterId>) -> Vec<ClusterId> {
+    let mut ids: Vec<_> = ids.iter().copied().chain(id).collect();
+    ids.drain(..ids.len().saturating_sub(IDS_KEPT));
+    ids
 }
 
 pub(super) fn is_marked(id: ClusterId) -> bool {
@@ -46,6 +60,8 @@ pub(super) struct Layout {
     /// The cluster that has begun the plan, if that is known. Only this one creates groups. After a recovery, the rows
     /// may be older than the groups, so a group that they call incomplete may have had data.
     pub(super) begun_by: Option<ClusterId>,
+    /// Whether the groups existed before the plan. Then one that is not [`OPEN`] yet may have data.
+    pub(super) is_adopted: bool,
 }
 
 impl Layout {
@@ -59,6 +75,8 @@ impl Layout {
 pub(super) struct NodeRow {
     /// Its store in the group 0. The row counts only while the cluster has this store.
     pub(super) store: StoreId,
+    /// A recovery asks there, after the cluster has removed the node.
+    pub(super) address: String,
     pub(super) zone: Option<String>,
     /// False if it was started as a learner.
     pub(super) may_vote: bool,
@@ -93,6 +111,29 @@ pub(super) struct GroupRow {
     pub(super) abandoned: Vec<ClusterId>,
     /// The nodes that cannot join the group, because they have a replica with its number that is of no use.
     pub(super) declined: Vec<u64>,
+    /// The ids that recoveries have replaced. Their replicas may have data, and must not run.
+    pub(super) replaced: Vec<ClusterId>,
+    pub(super) recovery: Option<Recovering>,
+    /// The cluster whose operator has let the group begin empty. It may create the group.
+    pub(super) emptied_by: Option<ClusterId>,
+}
+
+/// The recovery of a group that is under way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recovering {
+    /// It counts only in this cluster, and not in one that is restored or recovered from it.
+    pub(super) ordered_by: ClusterId,
+    pub(super) may_be_empty: bool,
+    /// The stores that have stopped durably, each with its last entry.
+    pub(super) halted: Vec<(StoreId, Option<LogId<u64>>)>,
+    pub(super) heir: Option<Heir>,
+}
+
+/// The best survivor, with the ids under which it founds the group again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Heir {
+    pub(super) claim: Claim,
+    pub(super) group_id: ClusterId,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,8 +202,34 @@ impl GroupRow {
     /// Gives up the attempt to create the group.
     pub(super) fn begun_anew(&self) -> Self {
         assert!(!self.is_complete(), "a complete group is never created again: {self:?}");
-        let mut abandoned: Vec<_> = self.abandoned.iter().copied().chain(self.id()).collect();
-        abandoned.drain(..abandoned.len().saturating_sub(ABANDONED_KEPT));
-        Self { wanted: self.wanted.clone(), abandoned, declined: self.declined.clone(), ..Self::default() }
+        let Self { wanted, declined, replaced, emptied_by, .. } = self.clone();
+        let abandoned = with_id(&self.abandoned, self.id());
+        Self { wanted, abandoned, declined, replaced, emptied_by, ..Self::default() }
+    }
+
+    /// What a recovery keeps of the row: only its ids.
+    pub(super) fn replaced(&self) -> Self {
+        Self {
+            abandoned: self.abandoned.clone(),
+            replaced: with_id(&self.replaced, self.id()),
+            ..Self::default()
+        }
+    }
+
+    /// Gives up an heir that is lost. Its group may have run.
+    pub(super) fn without_heir(mut self) -> Self {
+        let heir = self.recovery.as_mut().and_then(|recovery| recovery.heir.take());
+        Self { replaced: with_id(&self.replaced, heir.map(|heir| heir.group_id)), ..self }
+    }
+
+    /// An id with the mark, and with a greater generation than all that the group has had.
+    pub(super) fn next_id(&self, random: u128) -> ClusterId {
+        let earlier = self.abandoned.iter().chain(&self.replaced).copied().chain(self.id());
+        let next = earlier.map(generation).max().unwrap_or(0).saturating_add(1);
+        ClusterId(random << 64 | u128::from(next) << GENERATION_SHIFT | ID_MARK)
+    }
+
+    pub(super) fn recovery_in(&self, cluster: ClusterId) -> Option<&Recovering> {
+        self.recovery.as_ref().filter(|recovery| recovery.ordered_by == cluster)
     }
 }

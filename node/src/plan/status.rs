@@ -77,7 +77,6 @@ impl Replica {
     /// For the status: why the cluster does not have the plan that this program asks for.
     pub(crate) fn waits_for_plan(&self) -> Option<String> {
         let planning = self.host.planning.as_ref().filter(|_| self.group().is_none())?;
-        let wish = planning.settings.wish?;
         let Some(View { layout, .. }) = planning.present_view(self) else {
             return planning
                 .obstacle
@@ -85,6 +84,7 @@ impl Replica {
                 .as_ref()
                 .map(|reason| format!("to begin the plan of groups: {reason}"));
         };
+        let wish = planning.settings.size()?;
         let (groups, replicas) = (layout.slots.groups, layout.replicas);
         ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
             format!(

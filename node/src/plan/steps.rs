@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use openraft_engine::{ClusterId, StoreId};
+use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 
+use super::recovery::{self, steps::RecoveryStep};
 use super::retirement::Retirement;
 use super::rows::{Claim, GroupRow, Members, Stage};
 use super::view::View;
@@ -64,6 +65,7 @@ pub(super) enum Step {
     Retire(Retirement),
     /// Ask this leader to hand over. It may be unable to read the plan.
     AskToLead(u64),
+    Recover(RecoveryStep),
     /// A change of the group's members is under way, or the replica waits for the log. Look again soon.
     Wait,
 }
@@ -76,18 +78,22 @@ pub(super) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Ste
     if view.claimed(row, me.id).is_some() {
         // A store id is used once: that replica may have existed, and voted.
         let claims = row.claims.iter().copied().filter(|claim| claim.node != me.id).collect();
-        return Some(Step::Record(if row.is_complete() {
+        return Some(Step::Record(if row.is_complete() || row.recovery_in(me.cluster_id).is_some() {
             GroupRow { claims, ..row.clone() }
         } else {
             row.begun_anew()
         }));
     }
     // A group refuses a node for good while it has an earlier replica of it.
-    if !me.is_up || !row.wanted.contains(&me.id) || row.seat(me.id).is_some() {
+    if !me.is_up
+        || row.recovery_in(me.cluster_id).is_some()
+        || !row.wanted.contains(&me.id)
+        || row.seat(me.id).is_some()
+    {
         return None;
     }
     match row.stage {
-        Stage::Planned | Stage::Created(_) if view.layout.begun_by != Some(me.cluster_id) => None,
+        Stage::Planned | Stage::Created(_) if !view.may_create(row, me.cluster_id) => None,
         Stage::Planned => (row.wanted[0] == me.id).then_some(Step::Found),
         _ => Some(view.holders(row)).filter(|holders| !holders.is_empty()).map(Step::Join),
     }
@@ -103,13 +109,19 @@ pub(super) fn with_useless_replica(view: &View, row: &GroupRow, me: Me) -> Optio
 /// The step of a node whose replica runs. `held` must have been read before `view` was confirmed: then the plan
 /// has the claim of each of its members, unless that is void.
 pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
-    let group_id = held.group_id?;
+    let Some(group_id) = held.group_id else {
+        // The program had let it join, before the plan adopted the group.
+        return (row.is_complete() && held.members.membership.is_empty()).then_some(Step::DropEmpty);
+    };
+    if let Some(step) = recovery::steps::of_running(view, row, me, held) {
+        return Some(step);
+    }
     if row.abandoned.contains(&group_id) && !held.is_open {
         return Some(Step::DropAbandoned(group_id));
     }
     if row.id() != Some(group_id) {
         // A recovered replica may not have applied yet that it is open.
-        let waits = held.group_id == Some(me.cluster_id) && !held.is_open;
+        let waits = held.group_id == Some(me.cluster_id) && !held.is_open && row.emptied_by != held.group_id;
         let declined = || if waits { Some(Step::Wait) } else { with_useless_replica(view, row, me) };
         return adoption(view, row, me, held).map(Step::Record).or_else(declined);
     }
@@ -143,7 +155,8 @@ pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
 fn adoption(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<GroupRow> {
     let has_other_replicas = row.claims.iter().any(|claim| view.claimed(row, claim.node).is_some());
     // One that is not open has none of the data, and must not pass for the group.
-    if held.group_id != Some(me.cluster_id) || !held.is_open || has_other_replicas {
+    if held.group_id != Some(me.cluster_id) || !(held.is_open || view.layout.is_adopted) || has_other_replicas
+    {
         return None;
     }
     let (stage, wanted, claims) = (Stage::Complete(me.cluster_id), vec![me.id], vec![me.claim(held.store)]);
@@ -167,7 +180,8 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     {
         now.stage = Stage::Complete(id);
     }
-    if row.is_complete() && !held.is_open {
+    // An adopted group may not have the version yet, and gets it only when its dead members are gone.
+    if row.is_complete() && !held.is_open && held.members.membership.version() >= ClusterVersion::PLAN {
         return Some(Step::Open);
     }
     if (&now.seats, &now.claims, now.stage) != (&row.seats, &row.claims, row.stage) {
@@ -189,5 +203,8 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     }
     let retirement = Retirement::of(view, &now);
     let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me.id);
-    (!at_best.is_empty()).then_some(Step::Retire(retirement))
+    match at_best.is_empty() {
+        true => (row.is_complete() && !held.is_open).then_some(Step::Wait),
+        false => Some(Step::Retire(retirement)),
+    }
 }

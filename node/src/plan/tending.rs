@@ -45,7 +45,7 @@ impl Tended<'_> {
             Step::RemoveLearners(nodes) => self.change(MembershipChange::RemoveNodes(nodes)).await,
             Step::Retire(retirement) => self.retire(&retirement).await,
             Step::AskToLead(leader) => self.ask_to_lead(leader).await,
-            Step::Record(_) | Step::Found | Step::Join(_) | Step::Wait => {
+            Step::Record(_) | Step::Found | Step::Join(_) | Step::Recover(_) | Step::Wait => {
                 unreachable!("{step:?} needs no replica")
             }
         }

@@ -9,8 +9,11 @@ use openraft_adapters::{PlanEdit, PlanTable, codec};
 use openraft_client::SlotMap;
 use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMembership, Timestamp};
 
+use super::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use super::retirement::Retirement;
-use super::rows::{self, Claim, GroupRow, LAYOUT, Layout, Members, NodeRow, NodeState, Seat, Stage};
+use super::rows::{
+    self, Claim, GroupRow, Heir, LAYOUT, Layout, Members, NodeRow, NodeState, Recovering, Seat, Stage,
+};
 use super::silence::{Presence, Presences, Silences};
 use super::steps::{self, Held, Me, Step};
 use super::view::View;
@@ -30,6 +33,7 @@ fn members(index: u64, stores: impl IntoIterator<Item = (u64, u64)>, voters: &[u
     );
     let (nodes, voters) = (all.nodes().clone(), vec![voters.iter().copied().collect()]);
     let membership = Membership::try_new(voters, nodes.clone(), nodes.into_keys().collect()).unwrap();
+    let membership = membership.with_version(openraft_engine::ClusterVersion::PLAN);
     Arc::new(StoredMembership::new(LogId::new(1, 1, index), membership))
 }
 
@@ -44,8 +48,7 @@ fn on(nodes: &[u64]) -> GroupRow {
             .collect(),
         seats: nodes.iter().map(|id| Seat { node: *id, store: store(100 + id), votes: true }).collect(),
         stated: 5,
-        abandoned: Vec::new(),
-        declined: Vec::new(),
+        ..GroupRow::default()
     }
 }
 
@@ -77,7 +80,8 @@ struct Bench {
 impl Bench {
     /// Groups of three replicas that are not placed yet, and the nodes 1 to `nodes` in so many `zones`.
     fn new(groups: u16, nodes: u64, zones: u64) -> Self {
-        let layout = Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: Some(CLUSTER) };
+        let layout =
+            Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: Some(CLUSTER), is_adopted: false };
         let view = View { table: PlanTable::default(), layout: layout.clone(), members: Arc::default() };
         let mut bench =
             Self { view, presences: Presences { are_known: true, ..Presences::default() }, index: 0 };
@@ -92,9 +96,16 @@ impl Bench {
         self.presences.nodes = nodes.iter().map(|id| (*id, Presence::Answers)).collect();
         for id in nodes {
             let zone = id.checked_rem(zones).map(|zone| zone.to_string());
-            self.apply(&[self
-                .view
-                .set_node(id, &NodeRow { store: store(id), zone, may_vote: true, state: NodeState::Up })]);
+            self.apply(&[self.view.set_node(
+                id,
+                &NodeRow {
+                    store: store(id),
+                    address: String::new(),
+                    zone,
+                    may_vote: true,
+                    state: NodeState::Up,
+                },
+            )]);
         }
     }
 
@@ -324,18 +335,33 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 #[test]
 fn the_stored_form_of_the_rows_never_changes() {
     let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
-    assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4]);
-    let node =
-        NodeRow { store: store(2), zone: Some("a".to_owned()), may_vote: true, state: NodeState::Drained };
-    assert_eq!(codec::encode_value(&node), [2, 1, 1, b'a', 1, 2]);
-    let layout = Layout { slots: SlotMap::even(64), replicas: 3, begun_by: Some(CLUSTER) };
-    assert_eq!(codec::encode_value(&layout), [64, 0, 3, 1, 1]);
+    assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4, 0, 0, 0]);
+    let heir = Some(Heir { claim: me(2).claim(store(8)), group_id: ClusterId(6) });
+    let halted = vec![(store(102), Some(LogId::new(3, 2, 40)))];
+    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: true, halted, heir });
+    let lost =
+        GroupRow { replaced: vec![ClusterId(5)], recovery, emptied_by: Some(CLUSTER), ..GroupRow::default() };
+    assert_eq!(
+        codec::encode_value(&lost),
+        [0, 0, 0, 0, 0, 0, 0, 1, 5, 1, 1, 1, 1, 102, 1, 3, 2, 40, 1, 2, 2, 8, 6, 1, 1]
+    );
+    let address = "h".to_owned();
+    let node = NodeRow {
+        store: store(2),
+        address,
+        zone: Some("a".to_owned()),
+        may_vote: true,
+        state: NodeState::Drained,
+    };
+    assert_eq!(codec::encode_value(&node), [2, 1, b'h', 1, 1, b'a', 1, 2]);
+    let layout = Layout { slots: SlotMap::even(64), replicas: 3, begun_by: Some(CLUSTER), is_adopted: false };
+    assert_eq!(codec::encode_value(&layout), [64, 0, 3, 1, 1, 0]);
     let mut table = PlanTable::default();
     let change = PlanEdit::encode(&[rows::write(&table, LAYOUT, &layout)]);
-    assert_eq!(change, [1, 1, 0, 0, 0, 0, 0, 1, 5, 64, 0, 3, 1, 1]);
+    assert_eq!(change, [1, 1, 0, 0, 0, 0, 0, 1, 6, 64, 0, 3, 1, 1, 0]);
     table.apply(8, &change);
-    assert_eq!(codec::encode_value(&table.rows()), [1, 0, 0, 8, 5, 64, 0, 3, 1, 1]);
-    assert_eq!(rows::marked_id(u128::MAX).to_string(), "ffffffffffffffffffff706c616e6e65");
+    assert_eq!(codec::encode_value(&table.rows()), [1, 0, 0, 8, 6, 64, 0, 3, 1, 1, 0]);
+    assert_eq!(group.next_id(u128::MAX).to_string(), "ffffffffffffffff0001706c616e6e65");
 }
 
 #[test]
@@ -368,5 +394,56 @@ fn a_recovered_cluster_creates_no_group_and_enters_those_that_it_has() {
     assert_eq!(
         steps::with_replica(&bench.view, &planned, recovered, &Held { is_open: false, ..kept }),
         Some(Step::Wait)
+    );
+}
+
+/// A group on the nodes 1 to 3 whose recovery is ordered, and in which these nodes have halted with these last entries.
+fn in_recovery(halted: &[(u64, LogId<u64>)]) -> GroupRow {
+    let halted = halted.iter().map(|(id, last)| (store(100 + id), Some(*last))).collect();
+    let recovery = Some(Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, heir: None });
+    GroupRow { recovery, ..on(&[1, 2, 3]) }
+}
+
+fn step_of_halted(bench: &Bench, row: &GroupRow, id: u64) -> Option<Step> {
+    let halted = Halted { group_id: GROUP_ID, store: store(100 + id), is_read: true, last: None };
+    recovering::of_halted(&bench.view, row, me(id), &halted)
+}
+
+#[test]
+fn the_heir_is_chosen_when_all_survivors_have_halted_and_a_later_term_counts_more_than_a_longer_log() {
+    let bench = Bench::new(1, 3, 0);
+    let halted = [(1, LogId::new(2, 1, 90)), (2, LogId::new(3, 2, 50)), (3, LogId::new(3, 2, 49))];
+    assert_eq!(step_of_halted(&bench, &in_recovery(&halted[..2]), 2), None);
+    let steps = [1, 2, 3].map(|id| step_of_halted(&bench, &in_recovery(&halted), id));
+    assert_eq!(steps, [None, Some(Step::Recover(RecoveryStep::Inherit)), None]);
+}
+
+#[test]
+fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_than_those_before() {
+    let bench = Bench::new(1, 3, 0);
+    let row = recovering::inherited(in_recovery(&[]), me(1), 500, 1);
+    let first = row.recovery.as_ref().and_then(|recovery| recovery.heir).unwrap().group_id;
+    let heir = |is_open| Held { group_id: Some(first), store: store(500), is_open, ..held(&row, 1, 1) };
+    assert_eq!(steps::with_replica(&bench.view, &row, me(1), &heir(false)), Some(Step::Wait));
+    let Some(Step::Record(done)) = steps::with_replica(&bench.view, &row, me(1), &heir(true)) else {
+        panic!()
+    };
+    assert_eq!((done.stage, &done.replaced[..]), (Stage::Complete(first), &[GROUP_ID][..]));
+    assert_eq!(step_of_halted(&bench, &done, 2), None, "the heir is the only copy");
+    let grown = GroupRow { stage: done.stage, replaced: done.replaced.clone(), ..on(&[1, 3]) };
+    assert_eq!(step_of_halted(&bench, &grown, 2), Some(Step::Recover(RecoveryStep::SetAside)));
+    for later in [done.next_id(0), row.without_heir().next_id(0), done.replaced().begun_anew().next_id(0)] {
+        assert!(rows::generation(later) > rows::generation(first));
+    }
+}
+
+#[test]
+fn a_recovery_that_another_cluster_has_ordered_stops_nothing() {
+    let (bench, row) = (Bench::new(1, 3, 0), in_recovery(&[]));
+    let step =
+        |cluster_id| steps::with_replica(&bench.view, &row, Me { cluster_id, ..me(2) }, &held(&row, 2, 1));
+    assert_eq!(
+        (step(CLUSTER), step(ClusterId(2))),
+        (Some(Step::Recover(RecoveryStep::Halt(GROUP_ID))), None)
     );
 }

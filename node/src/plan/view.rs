@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_adapters::{PlanEdit, PlanTable};
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{LogId, LogIdOptionExt, StoreId};
+use openraft_engine::{ClusterId, LogId, LogIdOptionExt, StoreId};
 
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, LAYOUT, Layout, Members, NODE, NodeRow, NodeState, Seat};
@@ -79,6 +79,21 @@ impl View {
     /// The members of the cluster that are members of the group.
     pub(super) fn holders(&self, row: &GroupRow) -> Vec<u64> {
         row.seats.iter().filter(|seat| !self.is_void(row, seat)).map(|seat| seat.node).collect()
+    }
+
+    /// Whether `cluster` may create the group while it is not complete.
+    pub(super) fn may_create(&self, row: &GroupRow, cluster: ClusterId) -> bool {
+        self.layout.begun_by == Some(cluster) || row.emptied_by == Some(cluster)
+    }
+
+    /// The members of the cluster that may have a replica, each with its store.
+    pub(super) fn claimants(&self, row: &GroupRow) -> Vec<(u64, StoreId)> {
+        row.claims.iter().filter_map(|claim| Some((claim.node, self.claimed(row, claim.node)?))).collect()
+    }
+
+    /// The last address of a node, also if the cluster has removed it and a group still names it.
+    pub(super) fn last_address_of(&self, node: u64) -> Option<String> {
+        rows::read(&self.table, (NODE, node)).map(|row: NodeRow| row.address)
     }
 
     /// Whether the group has the wanted nodes as voters, and no other members.

@@ -92,8 +92,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// acknowledged before the call; with [`Consistency::Stale`], what this node has. The node takes a
     /// snapshot for it if the one that it has is older.
     ///
-    /// A backup holds only the group 0. So it is refused if this node has other groups, or any member that
-    /// answers.
+    /// It has all groups of the cluster, each from a node that has it, and each from a moment of its own. It is
+    /// refused if a group has had no leader for ten seconds. With groups outside a plan, all members must answer,
+    /// unless the backup is stale.
     ///
     /// [`Backup`](crate::Backup) reads and restores what these bytes are when they are written to a file.
     ///

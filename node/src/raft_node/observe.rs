@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft_network_http::{SnapshotTransfers, Traffic};
 
 use super::RaftNode;
-use crate::members::census::GroupsHealth;
+use crate::members::census::health::GroupsHealth;
 use crate::observe::group_info::GroupInfo;
 use crate::observe::report::{FoundNode, NodeStatus};
 use crate::parts::NodeTypeConfig;

@@ -4,13 +4,43 @@ use openraft_client::WriteError;
 
 use super::RaftNode;
 use crate::parts::NodeTypeConfig;
+use crate::plan::Size;
+use crate::plan::beginning::Existing;
 use crate::plan::drain::Drain;
+use crate::plan::recovery::order::{GroupRecovery, LostGroup};
 use crate::plan::status::PlanStatus;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// The [plan of groups](crate::NodeBuilder::plan), as far as this node has applied it. `None` if there is none.
     pub fn plan(&self) -> Option<PlanStatus> {
         self.replica.plan_status()
+    }
+
+    /// Begins a [deferred](crate::GroupPlan::deferred) plan with these numbers, as [`GroupPlan::new`](crate::GroupPlan::new)
+    /// explains them. Does nothing if the cluster has a plan. The status shows why the last call has failed.
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write). It is refused until the cluster has the [version](crate::ClusterVersion::PLAN) and all
+    /// members answer, and if a group has one of the numbers.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the plan may still begin.
+    pub async fn begin_plan(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
+        self.replica.begin_plan(Size { groups, replicas }, Existing::Refused).await
+    }
+
+    /// Like [`begin_plan`](Self::begin_plan), for a program that has created the groups 1 to `groups` itself. The plan
+    /// takes them over where they are, with their data. The program must no longer join or leave them on any node.
+    /// A group that no member has stays down, until an operator [lets it begin empty](Self::recover_groups).
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write). It is refused until the cluster has the version and all members answer, and while a
+    /// group has a twin or a failed replica.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the plan may still begin.
+    pub async fn adopt_groups(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
+        self.replica.begin_plan(Size { groups, replicas }, Existing::Adopted).await
     }
 
     /// Lets the plan move all replicas of the node `id` to other nodes, and its vote in the group 0. Returns at
@@ -36,5 +66,21 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// If the future is dropped, it may still take effect.
     pub async fn cancel_drain(&self, id: u64) -> Result<Drain, WriteError> {
         self.replica.set_draining(id, Some(false)).await
+    }
+
+    /// Looks at groups of the plan that have lost their majority, and recovers them if the `order` accepts the loss.
+    /// Each goes on from the best replica that is left, under a new id. **Acknowledged writes that only the lost
+    /// members had are gone.** The lost members must be switched off, and removed from the cluster.
+    ///
+    /// This returns at once, with the state of each group. The nodes finish the recovery by themselves: call it again
+    /// to see the progress, on any node.
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write). It is refused if there is no plan. The refusal for a group is a part of the result.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the recovery may still begin.
+    pub async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
+        self.replica.recover_groups(order).await
     }
 }

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::app::pipe::CHUNK_BYTES;
-use crate::backup::format::{Head, first_lines, framed, last_line, read};
+use crate::backup::bundle::{self, read};
+use crate::backup::format::{Head, first_lines, framed, last_line};
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
 use crate::order::message::{Address, Order, Outcome, removal};
@@ -39,13 +40,22 @@ const BACKUP: Decoder = Decoder {
 
 /// A whole backup, decoded and written again.
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
-    let mut content = Vec::new();
-    let head = read(input, &mut |piece| content.write_all(piece)).map_err(|error| error.to_string())??;
-    Ok(if input.starts_with(b"openraft backup 2") {
-        in_pieces(head, &content)
+    let mut contents = BTreeMap::<u64, Vec<u8>>::new();
+    let heads = read(input, &mut |group, piece| contents.entry(group).or_default().write_all(piece));
+    let heads = heads.map_err(|error| error.to_string())??;
+    let content = |head: &Head| contents.get(&head.group).map_or(&[][..], |content| content);
+    Ok(if input.starts_with(b"openraft backup 3") {
+        bundle_of(&heads.iter().map(|head| file_of(head, content(head))).collect::<Vec<_>>())
+    } else if input.starts_with(b"openraft backup 2") {
+        in_pieces(heads[0].clone(), content(&heads[0]))
     } else {
-        file_of(&head, &content)
+        file_of(&heads[0], content(&heads[0]))
     })
+}
+
+fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
+    let bytes = [bundle::first_lines(parts.len()).into_bytes(), parts.concat()].concat();
+    [&bytes, last_line(Sha256::new_with_prefix(&bytes)).as_bytes()].concat()
 }
 
 /// Backups that this release writes.
@@ -53,6 +63,7 @@ fn backup_seeds() -> Vec<Vec<u8>> {
     let sample = |cluster: &str, content: &[u8]| {
         let head = Head {
             cluster: cluster.to_owned(),
+            group: 0,
             cluster_version: ClusterVersion::NEWEST.0,
             requires_token: content.is_empty(),
             app_version: u16::from(content.is_empty()),
@@ -62,8 +73,9 @@ fn backup_seeds() -> Vec<Vec<u8>> {
         file_of(&head, content)
     };
     let whole = sample("shop", b"some state");
-    let head = read(&whole[..], &mut |_| Ok(())).expect("it is in memory").expect("it is whole");
-    vec![whole, sample("a\n\"b\"", b""), in_pieces(head, b"a state of unknown length")]
+    let head = read(&whole[..], &mut |_, _| Ok(())).expect("it is in memory").expect("it is whole").remove(0);
+    let groups = bundle_of(&[whole.clone(), file_of(&Head { group: 7, bytes: 5, ..head.clone() }, b"seven")]);
+    vec![whole, groups, sample("a\n\"b\"", b""), in_pieces(head, b"a state of unknown length")]
 }
 
 fn in_pieces(head: Head, content: &[u8]) -> Vec<u8> {

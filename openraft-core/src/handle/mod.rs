@@ -264,6 +264,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     /// Writes an entry with these edits of the [plan](openraft_adapters::ClientSessions::plan), and returns it when
     /// it is applied here. The plan then shows which edits have taken effect. An edit may be repeated.
+    /// Without edits, this writes a blank entry, in every version.
     ///
     /// # Errors
     /// Like [`client_write`](Raft::client_write), and [`WriteError::NoSessions`] if the state machine keeps no plan
@@ -279,8 +280,11 @@ impl<C: RaftTypeConfig> Raft<C> {
         if !self.shared.keeps_plan {
             return Err(WriteError::NoSessions { reason: "the state machine of this node keeps no plan" });
         }
-        let change = PlanEdit::encode(edits);
-        let weight = Entry::<C>::changing_plan(Default::default(), change.clone().into()).size();
+        let change = if edits.is_empty() { Vec::new() } else { PlanEdit::encode(edits) };
+        let weight = match change.is_empty() {
+            true => ENTRY_OVERHEAD_BYTES,
+            false => Entry::<C>::changing_plan(Default::default(), change.clone().into()).size(),
+        };
         let (tx, rx) = oneshot::channel();
         self.propose(Proposals::OfPlan(change), weight, within, WriteCaller::Opens(tx))?;
         self.outcome(rx).await

@@ -66,7 +66,8 @@ pub(crate) fn peek<T>(group: u64, look: impl FnOnce(&Ledger) -> T) -> Option<Opt
     Some(journal.map(|journal| look(&journal.content.lock().ledger)))
 }
 
-pub(crate) fn opener() -> StateOpener {
+/// What offline tools need to read the states on disk of these nodes.
+pub fn opener() -> StateOpener {
     StateOpener::new(open)
 }
 

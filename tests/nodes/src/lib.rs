@@ -48,7 +48,7 @@ mod twin;
 mod verdict;
 mod watch;
 
-pub use journal::open as open_journal;
+pub use journal::{open as open_journal, opener};
 pub use ledger::{Ledger, Write, Written};
 pub use meetings::Meetings;
 use openraft_still_clock as _;

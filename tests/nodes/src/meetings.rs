@@ -32,6 +32,11 @@ pub(crate) enum Event {
     Examination,
     Recovery,
     RecoveryOfOnlyVoter,
+    /// A recovery has taken each group from its best directory.
+    Combination,
+    GroupRecovery,
+    /// A removed node has stopped a replica whose id a recovery has replaced.
+    ReplacedReplica,
     InterruptedTool,
     GatewayTimeout,
     RaisedVersion,
@@ -97,6 +102,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Leave, During::Rest),
     (Event::Destruction, During::Anything),
     (Event::Backup, During::Change),
+    (Event::Backup, During::Groups),
     (Event::RefusedBackup, During::Groups),
     (Event::Examination, During::Damage),
     (Event::Recovery, During::Groups),
@@ -140,7 +146,11 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Join, During::Outage),
     (Event::Leave, During::Outage),
     (Event::PowerFailure, During::Change),
+    (Event::Backup, During::Change),
     (Event::Recovery, During::Groups),
+    (Event::Combination, During::Anything),
+    (Event::GroupRecovery, During::Anything),
+    (Event::ReplacedReplica, During::Anything),
 ];
 
 /// How often each event has happened during each condition.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use openraft_adapters::simulation::Machine;
-use openraft_node::{Comparison, RecoveryError, Survivor};
+use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
 use crate::journal::opener;
@@ -47,7 +47,9 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
             .copy(directory())
             .inspect(|copy| workshop.disk().put(&place(*id), copy));
     }
-    let Some(Advice { id, fill_from, loses_nothing, .. }) = advice(scene, &workshop, &survivors).await?
+    let combines = scene.groups().len() > 1 && scene.chance.one_in(2);
+    let Some(Advice { id, sources, loses_nothing, .. }) =
+        advice(scene, &workshop, &survivors, combines).await?
     else {
         let has_state =
             applied.values().any(|applied| applied.get(&0).is_some_and(|names| !names.is_empty()));
@@ -57,15 +59,17 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
             Ok(())
         };
     };
-    scene.tell(format_args!(
-        "node {id} is recovered, and filled from {fill_from:?}; it is advised: {loses_nothing}"
-    ));
+    scene.tell(format_args!("node {id} is recovered, with {sources:?}; it is advised: {loses_nothing}"));
     let recovered =
         cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Anybody);
-    carry_out(scene, &workshop, id, fill_from, recovered.address(id).to_string()).await?;
+    let is_combined = matches!(sources, Sources::Combine(_));
+    carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(&workshop, &recovered, id).await?;
     for group in scene.groups() {
-        let kept = applied.iter().filter(|(other, _)| loses_nothing || **other == id);
+        // A combination that names a loss may have replaced a replica of its node.
+        let kept = applied
+            .iter()
+            .filter(|(other, _)| loses_nothing || (**other == id && (group == 0 || !is_combined)));
         let due: BTreeSet<u64> =
             kept.flat_map(|(_, applied)| applied.get(&group)).flatten().copied().collect();
         if !due.is_empty() {
@@ -76,6 +80,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         }
     }
     scene.count(Event::Recovery, 0);
+    (is_combined && loses_nothing).then(|| scene.count(Event::Combination, 0));
     let target = Target { scene, id, disk: recovered.machine(id).disk().clone(), older: None };
     if scene.chance.one_in(2) && !recover_again(scene, &recovered, &workshop, &target).await? {
         return Ok(());
@@ -102,10 +107,10 @@ async fn recover_again(
     target.spoil(Files::Segments, &[Harm::LostBlock]);
     workshop.disk().heal();
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
-    let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into()).await? else {
+    let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
         return Ok(false);
     };
-    carry_out(scene, workshop, id, Vec::new(), recovered.address(id).to_string()).await?;
+    carry_out(scene, workshop, id, Sources::FillFrom(Vec::new()), recovered.address(id).to_string()).await?;
     scene.count(Event::RecoveryOfOnlyVoter, 0);
     move_in(workshop, recovered, id).await?;
     let state = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
@@ -138,15 +143,24 @@ fn check(
 }
 
 /// What a sound node has applied is durable on it.
-fn applied_on(scene: &Scene, id: u64) -> Applied {
+pub(crate) fn applied_on(scene: &Scene, id: u64) -> Applied {
     let groups = scene.groups_of(id).into_iter().filter(|_| !scene.is_damaged(id));
     let names = |group| peek(&scene.cluster, (id, group), |state| state.names.clone());
     groups.filter_map(|group| Some((group, names(group)?))).collect()
 }
 
+/// The directories that the command names.
+#[derive(Clone, Debug)]
+enum Sources {
+    /// Besides the one that is recovered.
+    FillFrom(Vec<PathBuf>),
+    /// That one among them.
+    Combine(Vec<PathBuf>),
+}
+
 struct Advice {
     id: u64,
-    fill_from: Vec<PathBuf>,
+    sources: Sources,
     /// Of what the other directories have.
     loses_nothing: bool,
     /// Of what this one has had.
@@ -158,6 +172,7 @@ async fn advice(
     scene: &Scene,
     workshop: &Machine,
     survivors: &BTreeSet<u64>,
+    combines: bool,
 ) -> Result<Option<Advice>, String> {
     let mut opened = Vec::new();
     let program = workshop.start();
@@ -170,13 +185,25 @@ async fn advice(
     }
     let (comparison, ids) =
         (Comparison::of(&opened), opened.iter().map(|survivor| survivor.id).collect::<Vec<_>>());
+    let combination = Combination::of(&opened).ok().filter(|_| combines);
     program.call(|| drop(opened));
+    if let Some(combination) = combination {
+        scene.tell(format_args!("{combination:?}"));
+        let id = ids
+            .iter()
+            .copied()
+            .find(|id| place(*id) == combination.dir)
+            .ok_or("it names another directory")?;
+        let (sources, loses_nothing) =
+            (Sources::Combine(ids.into_iter().map(place).collect()), combination.losses.is_empty());
+        return Ok(Some(Advice { id, sources, loses_nothing, changes_nothing: false }));
+    }
     scene.tell(format_args!("{comparison:?}"));
     let possible = comparison.choices.iter().enumerate().filter(|(_, choice)| choice.obstacle.is_none());
     let chosen = comparison.best.or_else(|| scene.pick(possible.map(|(at, _)| at)));
     Ok(chosen.map(|at| Advice {
         id: ids[at],
-        fill_from: comparison.choices[at].fill_from.clone(),
+        sources: Sources::FillFrom(comparison.choices[at].fill_from.clone()),
         loses_nothing: comparison.best.is_some(),
         changes_nothing: comparison.choices[at].changes.is_empty(),
     }))
@@ -187,20 +214,36 @@ async fn carry_out(
     scene: &Scene,
     workshop: &Machine,
     id: u64,
-    fill_from: Vec<PathBuf>,
+    sources: Sources,
     address: String,
 ) -> Result<(), String> {
     loop {
         if scene.chance.one_in(2) {
-            workshop.disk().cut_power_after(scene.below(80) as u32);
+            workshop.disk().cut_power_after(scene.below(if let Sources::Combine(_) = sources {
+                200
+            } else {
+                80
+            }) as u32);
         }
-        let (fill_from, address) = (fill_from.clone(), address.clone());
+        let (sources, address) = (sources.clone(), address.clone());
         let recover = async move {
-            let mut sources = Vec::new();
-            for dir in fill_from {
-                sources.push(survivor(dir).await?);
+            let (Sources::FillFrom(dirs) | Sources::Combine(dirs)) = &sources;
+            let (own, mut opened) = (survivor(place(id)).await?, Vec::new());
+            if let Sources::Combine(_) = sources {
+                // If an earlier attempt was complete, the directories are of different clusters now.
+                if own.needs_no_recovery() && dirs.len() > 1 {
+                    return Ok(());
+                }
+                drop(own);
+                for dir in dirs {
+                    opened.push(survivor(dir.clone()).await?);
+                }
+                return Survivor::combine(opened, Some(&address)).await?.carry_out().await;
             }
-            survivor(place(id)).await?.prepare(Some(&address), sources).await?.carry_out().await
+            for dir in dirs {
+                opened.push(survivor(dir.clone()).await?);
+            }
+            own.prepare(Some(&address), opened).await?.carry_out().await
         };
         match workshop.start().run(recover).await {
             // It says that the node can be started as it is, also if an earlier attempt was complete.

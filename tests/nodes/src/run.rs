@@ -121,8 +121,8 @@ async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
 
 /// `made` gets the numbers of the steps of the plan that are carried out.
 async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut BTreeSet<u64>) {
-    let keepers =
-        [scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone()))];
+    let (supervisor, watch) =
+        (scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone())));
     let has_plan = scene.settings.planned.is_some();
     let plan_watch = has_plan.then(|| scene.begin(planned::checks::watch(scene.clone())));
     let founding = async {
@@ -185,7 +185,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.calm_down();
     if scene.settings.ending == Ending::Recovery {
-        drop((keepers, plan_watch, clients, task));
+        drop((supervisor, watch, plan_watch, clients, task));
         if has_plan {
             planned::checks::note_holders(scene);
         }
@@ -200,6 +200,12 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    if scene.settings.ending == Ending::LostGroups {
+        // These judge by one history for each group.
+        let of_the_old_history = clients.into_iter().chain([watch]).chain(plan_watch).collect();
+        in_time(scene, "the recovery of groups", planned::loss::lose_two_nodes(scene, of_the_old_history))
+            .await;
+    }
     if has_plan {
         in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
     }

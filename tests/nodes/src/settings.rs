@@ -32,6 +32,8 @@ pub(crate) enum Ending {
     Blackout,
     /// A recovery, in the middle of whatever goes on.
     Recovery,
+    /// With a plan: the operator finishes, two nodes are lost at once, and their groups are recovered.
+    LostGroups,
 }
 
 /// Where the nodes keep their states.
@@ -174,7 +176,7 @@ impl Settings {
             planned: Some(planned),
             is_sparse: false,
             // The end of a blackout is judged by fixed members.
-            ending: if self.ending == Ending::Blackout { Ending::Order } else { self.ending },
+            ending: if self.ending == Ending::Blackout { Ending::LostGroups } else { self.ending },
             first_version: ClusterVersion::NEWEST,
             ..self
         }

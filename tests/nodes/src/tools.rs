@@ -1,9 +1,11 @@
 //! The commands that an operator or a probe may give at any time.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 
 use futures::TryStreamExt;
+use openraft_adapters::simulation::sleep;
 use openraft_adapters::system::fs::{self, File};
 use openraft_node::{Backup, BackupError, Consistency, Node};
 
@@ -11,7 +13,7 @@ use crate::ask::{ask, ask_group, confirmed_state, state_of};
 use crate::faults::victim;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
-use crate::scene::{Admits, Scene, cluster_in, directory};
+use crate::scene::{Admits, Cluster, SECOND, Scene, cluster_in, directory};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tool {
@@ -87,11 +89,11 @@ async fn probe(scene: &Scene, id: u64) {
     }
 }
 
-/// Takes a backup. With `restores`, restores it on another machine, and checks that it has every write that
+/// Takes a backup. With `restores`, restores it on another machine, and checks that each group has every write that
 /// was acknowledged before it was asked for.
 async fn back_up(scene: &Scene, id: u64, restores: bool) {
-    let groups_of_node = || scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id));
-    let (due, groups): (_, Vec<_>) = (scene.acknowledged(0), groups_of_node().collect());
+    let mut due: BTreeMap<_, _> =
+        scene.groups().into_iter().map(|group| (group, scene.acknowledged(group))).collect();
     let take = async |node: Node<Ledger>| {
         let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
         Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
@@ -102,20 +104,36 @@ async fn back_up(scene: &Scene, id: u64, restores: bool) {
         _ => return,
     };
     scene.count(Event::Backup, 0);
-    if let Some(group) = groups_of_node().find(|group| groups.contains(group)) {
-        scene.fail(format!("the backup of node {id} lacks its group {group}"));
-    }
     if !restores {
         return;
     }
-    match restore(scene, bytes).await {
-        Ok(state) => scene.check(format_args!("the backup of node {id}"), 0, &state, &due),
-        Err(cause) => scene.fail(format!("the backup of node {id} cannot be restored: {cause}")),
+    // A group may have been destroyed meanwhile.
+    due.retain(|group, names| scene.groups().contains(group) && (*group == 0 || !names.is_empty()));
+    let restored = match restore(scene, bytes).await {
+        Ok(restored) => restored,
+        Err(cause) => return scene.fail(format!("the backup of node {id} cannot be restored: {cause}")),
+    };
+    for (group, due) in due {
+        match state_after_start(&restored, group).await {
+            Ok(state) => scene.check(format_args!("the backup of node {id}"), group, &state, &due),
+            Err(cause) => scene.fail(format!("the backup of node {id} lacks the group {group}: {cause}")),
+        }
     }
 }
 
-/// The state of a new cluster that is made from a backup. The power may fail during the first attempt.
-async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Ledger, String> {
+/// A group may need a moment to elect its only member.
+async fn state_after_start(restored: &Cluster, group: u64) -> Result<Ledger, String> {
+    for _ in 0..10 {
+        match confirmed_state(restored, 1, group).await {
+            Err(_) => sleep(SECOND / 2).await,
+            state => return state,
+        }
+    }
+    confirmed_state(restored, 1, group).await
+}
+
+/// A new cluster that is made from a backup. The power may fail during the first attempt.
+async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Cluster, String> {
     const FILE: &str = "/backup";
     let restored = cluster_in(scene.cluster.world(), vec![1], &scene.settings, &scene.chance, Admits::Nobody);
     let (machine, address) = (restored.machine(1), restored.address(1).to_string());
@@ -147,5 +165,5 @@ async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Ledger, String> {
     machine.cut_power();
     restored.restart(1).await.map_err(|down| down.to_string())?;
     ask(&restored, 1, async |node| node.ready().await).await?;
-    confirmed_state(&restored, 1, 0).await
+    Ok(restored)
 }

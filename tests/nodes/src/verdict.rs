@@ -1,6 +1,6 @@
 //! The checks after the faults have ended.
 
-use openraft_node::Node;
+use openraft_node::{Node, Verdict};
 use openraft_simulation::history;
 
 use crate::ask::{ask, confirmed_state};
@@ -43,8 +43,9 @@ pub(crate) async fn all_in_order(scene: &Scene) {
         without_strays(scene, id).await;
         let health = async |node: Node<Ledger>| {
             node.raft_node().check_ready().await?;
-            let faults = node.raft_node().groups_health(2 * SECOND).await.faults();
-            if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
+            let health = node.raft_node().groups_health(2 * SECOND).await;
+            let is_healthy = health.faults().is_empty() && health.verdict == Some(Verdict::Healthy);
+            if is_healthy { Ok(()) } else { Err(format!("{}: {:?}", health.summary, health.faults())) }
         };
         scene.until("asking for the health", || ask(&scene.cluster, id, health)).await;
     }

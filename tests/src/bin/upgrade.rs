@@ -38,6 +38,9 @@ struct Arguments {
     /// Keep data, logs and histories. They are kept too if something is wrong.
     #[arg(long)]
     keep: bool,
+    /// Only build the program `graph` of this revision, and print its path, for `.ci/graph-upgrade.sh`.
+    #[arg(long, value_name = "REVISION", exclusive = true)]
+    print_graph: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -52,6 +55,10 @@ fn main() -> ExitCode {
 }
 
 fn upgrade(arguments: &Arguments) -> Result<bool, String> {
+    if let Some(revision) = &arguments.print_graph {
+        println!("{}", program::find_of(program::GRAPH, revision)?.display());
+        return Ok(true);
+    }
     let from = program::find(&arguments.from)?;
     let to = arguments.to.as_deref().map_or_else(program::build, program::find)?;
     let dir: PathBuf = std::env::temp_dir().join(format!("raft-upgrade-{}", std::process::id()));

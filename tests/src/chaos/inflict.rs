@@ -241,7 +241,7 @@ impl<'a> Inflictor<'a> {
         Ok(())
     }
 
-    /// Distributes the groups over the present members, if there are groups, and waits until all have theirs.
+    /// Waits until the groups, if there are any, are planned on the present members, and all have theirs.
     fn move_groups(&self) -> Result<(), String> {
         let Some(groups) = self.cluster.groups() else { return Ok(()) };
         let given_up = || self.stopping.load(Ordering::Relaxed);
@@ -399,7 +399,11 @@ impl<'a> Inflictor<'a> {
     fn remove(&self, draw: &Draw, id: u64) -> Result<(), String> {
         let mut last = String::new();
         for _ in 0..CHANGE_ATTEMPTS {
-            match self.cluster.order(&["member", "remove"], &[&id.to_string()]) {
+            let order = |command: &[&str]| self.cluster.order(command, &[&id.to_string()]);
+            let drained = self.cluster.groups().map(|_| order(&["drain"]));
+            // An earlier attempt may have removed the node, and then it cannot be drained.
+            match order(&["member", "remove"]).map_err(|error| drained.and_then(Result::err).unwrap_or(error))
+            {
                 Ok(_) => {
                     self.cluster.note_removed(id);
                     // In one variant, the node has no time to learn of its removal.
@@ -414,6 +418,9 @@ impl<'a> Inflictor<'a> {
             if self.stopping.load(Ordering::Relaxed) {
                 break;
             }
+        }
+        if self.cluster.groups().is_some() {
+            self.cluster.order(&["drain", "--cancel"], &[&id.to_string()])?;
         }
         Err(format!("it could not be removed: {last}"))
     }

@@ -47,6 +47,17 @@ pub const NEXT_RELEASE: &str = "next-release";
 /// # Errors
 /// If it is none of them, or cannot be built.
 pub fn find(given: &str) -> Result<PathBuf, String> {
+    find_of(["raft-kv"; 2], given)
+}
+
+/// The package and the name of the program `graph`.
+pub const GRAPH: [&str; 2] = ["graph-partitions", "graph"];
+
+/// Like [`find`], for the program with this package and name.
+///
+/// # Errors
+/// Like [`find`].
+pub fn find_of(which: [&str; 2], given: &str) -> Result<PathBuf, String> {
     if Path::new(given).is_file() {
         return std::path::absolute(given).map_err(|e| e.to_string());
     }
@@ -55,14 +66,14 @@ pub fn find(given: &str) -> Result<PathBuf, String> {
     let target = me.ancestors().nth(2).ok_or("this program is in no target directory")?;
     let place = target.join("revisions");
     if given == NEXT_RELEASE {
-        return build_in(&place, &repository, given, &["--features", NEXT_RELEASE]);
+        return build_in(which, &place, &repository, given, &["--features", NEXT_RELEASE]);
     }
     let git =
         |arguments: &[&str]| shell::output(Command::new("git").arg("-C").arg(&repository).args(arguments));
     let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{given}^{{commit}}")])
         .map_err(|error| format!("{given} is no program and no revision: {error}"))?;
     let commit = commit.trim();
-    let program = place.join(format!("raft-kv-{commit}"));
+    let program = place.join(format!("{}-{commit}", which[1]));
     if program.is_file() {
         return Ok(program);
     }
@@ -72,19 +83,25 @@ pub fn find(given: &str) -> Result<PathBuf, String> {
         git(&["clone", "--quiet", "--no-checkout", ".", &path])?;
     }
     shell::output(Command::new("git").args(["-C", &path, "checkout", "--quiet", "--force", commit]))?;
-    build_in(&place, &clone, commit, &[])
+    build_in(which, &place, &clone, commit, &[])
 }
 
 /// The directory below `target` for builds without optimization. They share their compiled dependencies.
 pub const UNOPTIMIZED: &str = "unoptimized";
 
-/// Builds `raft-kv` of the workspace at `source` and keeps it in `place` under `name`.
-fn build_in(place: &Path, source: &Path, name: &str, options: &[&str]) -> Result<PathBuf, String> {
+/// Builds a program of the workspace at `source` and keeps it in `place` under `name`.
+fn build_in(
+    [package, binary]: [&str; 2],
+    place: &Path,
+    source: &Path,
+    name: &str,
+    options: &[&str],
+) -> Result<PathBuf, String> {
     let target = place.with_file_name(UNOPTIMIZED);
     std::fs::create_dir_all(place).map_err(|error| format!("{} cannot be made: {error}", place.display()))?;
-    eprintln!("raft-kv of {name} is built in {}", target.display());
+    eprintln!("{binary} of {name} is built in {}", target.display());
     let build = Command::new("cargo")
-        .args(["build", "--quiet", "--locked", "--package", "raft-kv", "--target-dir"])
+        .args(["build", "--quiet", "--locked", "--package", package, "--target-dir"])
         .arg(&target)
         .args(["--config", "profile.dev.package.'*'.opt-level=0"])
         .args(options)
@@ -99,13 +116,13 @@ fn build_in(place: &Path, source: &Path, name: &str, options: &[&str]) -> Result
         .status();
     match build {
         Ok(status) if status.success() => {}
-        Ok(status) => return Err(format!("raft-kv of {name} cannot be built: cargo ended with {status}")),
+        Ok(status) => return Err(format!("{binary} of {name} cannot be built: cargo ended with {status}")),
         Err(error) => {
             return Err(format!("cargo cannot be run: {error}; give the path of a program instead"));
         }
     }
-    let program = place.join(format!("raft-kv-{name}"));
-    std::fs::copy(target.join("debug/raft-kv"), &program)
+    let program = place.join(format!("{binary}-{name}"));
+    std::fs::copy(target.join("debug").join(binary), &program)
         .map_err(|error| format!("{} cannot be written: {error}", program.display()))?;
     Ok(program)
 }

@@ -35,6 +35,7 @@ impl Replica {
             .route("/ready", get(monitor::ready));
         let orders = Router::new()
             .route("/groups/{group}/discard", post(operator::discard))
+            .route("/recover-groups", get(operator::recover_groups).post(operator::recover_groups))
             .route("/members/{id}", put(operator::add).delete(operator::remove))
             .route("/members/{id}/promote", post(operator::promote))
             .route("/members/{id}/drain", post(operator::drain).delete(operator::drain))

@@ -13,7 +13,8 @@ use super::error::{AdminError, AdminErrorCode};
 use super::queries::{WithinQuery, query};
 use super::weak_node::WeakNode;
 use crate::http::access::may_name_peers;
-use crate::members::census::{CENSUS_WITHIN, GroupsHealth};
+use crate::members::census::CENSUS_WITHIN;
+use crate::members::census::health::GroupsHealth;
 use crate::observe::group_info::GroupInfo;
 use crate::observe::metrics::PROMETHEUS;
 use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
@@ -48,7 +49,7 @@ pub(super) async fn cluster(State(weak): State<WeakNode>) -> Result<Json<Vec<Fou
     Ok(Json(weak.node()?.cluster_status().await))
 }
 
-/// The state of the groups of all members.
+/// The verdict on the cluster, and the state of the groups of all members.
 pub(super) async fn groups_health(
     State(weak): State<WeakNode>,
     uri: Uri,
@@ -74,7 +75,9 @@ pub(super) async fn page() -> Response {
 }
 
 pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, AdminError> {
-    let text = weak.node()?.prometheus();
+    let node = weak.node()?;
+    node.refresh_verdict().await;
+    let text = node.prometheus();
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }
 

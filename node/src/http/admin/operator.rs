@@ -8,14 +8,15 @@ use axum::extract::State;
 use axum::http::{Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_client::api::Code;
+use openraft_client::api::{Code, GROUP_HEADER};
 use openraft_client::{Consistency, ReadError, WriteError};
-use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, MembershipChange};
 
 use super::answers::{MembersAnswer, SnapshotAnswer, TokenAnswer, TransferAnswer, VersionAnswer};
 use super::error::{AdminError, AdminErrorCode};
 use super::queries::{
-    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, id_of, new_node, query, to, transfer_target,
+    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, group_recovery, id_of, new_node, query, to,
+    transfer_target,
 };
 use super::weak_node::WeakNode;
 use crate::backup::BackupError;
@@ -24,6 +25,7 @@ use crate::members::removal::Removal;
 use crate::members::replacement::Replacement;
 use crate::order::message::{Order, VoterCheck};
 use crate::plan::drain::Drain;
+use crate::plan::recovery::order::LostGroup;
 
 impl Replica {
     /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
@@ -97,6 +99,19 @@ pub(super) async fn drain(
     let drains = (!method.is_safe()).then_some(method == Method::POST);
     let progress = node.set_draining(id, drains).await;
     progress.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+}
+
+/// Recovers groups that have lost their majority. With `GET`, it only looks.
+pub(super) async fn recover_groups(
+    State(weak): State<WeakNode>,
+    method: Method,
+    uri: Uri,
+) -> Result<Json<Vec<LostGroup>>, AdminError> {
+    let (order, node) = (group_recovery(&uri, !method.is_safe())?, weak.node()?);
+    node.recover_groups(order)
+        .await
+        .map(Json)
+        .map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
 }
 
 fn check_no_query(uri: &Uri) -> Result<(), AdminError> {
@@ -204,15 +219,21 @@ pub(super) async fn require_token(
     }
 }
 
-/// The state of the application, from the node that is asked.
+/// The state of the application in all groups.
 pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Response, AdminError> {
-    let BackupQuery { stale } = query(&uri, "?stale=true")?;
+    let BackupQuery { stale, group, group_id } = query(&uri, "?stale=true")?;
     let node = weak.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-    match node.backup(consistency).await {
+    let taken = match (group, group_id.map(|id| u128::from_str_radix(&id, 16))) {
+        (None, None) => node.backup(consistency).await,
+        (Some(group), Some(Ok(id))) => node.backup_of_group(group, ClusterId(id), consistency).await,
+        _ => return Err(AdminError::new(AdminErrorCode::BadQuery, "a backup has all groups: name none")),
+    };
+    match taken {
         Ok(pieces) => {
             let kind = [(header::CONTENT_TYPE, "application/octet-stream")];
-            Ok((kind, Body::from_stream(pieces)).into_response())
+            let group = group.map(|group| [(GROUP_HEADER, group.to_string())]);
+            Ok((kind, group, Body::from_stream(pieces)).into_response())
         }
         Err(error) => {
             let code = match &error {

@@ -1,5 +1,7 @@
 //! The paths and query strings of the admin routes.
 
+use std::collections::BTreeSet;
+
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query};
 use axum::http::Uri;
@@ -9,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminErrorCode};
 use crate::builder::check;
+use crate::plan::recovery::order::GroupRecovery;
 
 /// The query string of `uri`. `usage` describes it in the error.
 pub(super) fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
@@ -70,6 +73,32 @@ pub(super) struct ReplaceQuery {
 pub(super) struct BackupQuery {
     #[serde(default)]
     pub(super) stale: bool,
+    /// With these, another member asks for one part of a backup.
+    pub(super) group: Option<u64>,
+    pub(super) group_id: Option<String>,
+}
+
+/// The query string of the recovery of groups.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RecoveryQuery {
+    groups: Option<String>,
+    accept_loss: bool,
+    empty: bool,
+}
+
+/// The order in the query of a request that `changes` something, or only looks.
+pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, AdminError> {
+    let usage = "?groups=7,8 to look; a POST needs ?groups=7,8&accept_loss=true, and may have &empty=true";
+    let RecoveryQuery { groups, accept_loss, empty } = query(uri, usage)?;
+    let groups: Result<BTreeSet<u64>, _> =
+        groups.iter().flat_map(|list| list.split(',')).map(str::parse).collect();
+    match groups {
+        Ok(groups) if accept_loss == changes && !(changes && groups.is_empty()) => {
+            Ok(GroupRecovery { groups, accepts_loss: accept_loss, may_be_empty: empty })
+        }
+        _ => Err(AdminError::new(AdminErrorCode::BadQuery, format!("use {usage}"))),
+    }
 }
 
 /// The query string of an addition.

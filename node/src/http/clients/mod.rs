@@ -1,6 +1,7 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
 //! other side, and `docs/clients.md` describes them for other languages.
 
+mod group_id;
 mod routing;
 
 use std::sync::Arc;
@@ -14,10 +15,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use openraft_adapters::ClientSession;
-use openraft_client::api::{GROUP_HEADER, LEADER_HEADER, POSTCARD};
+use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD};
 use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Protocol, ReadError, WriteError};
+use openraft_engine::ClusterId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -144,7 +146,9 @@ impl<'a> Place<'a> {
             let metrics = replica.raft.metrics();
             !metrics.is_broken() && !metrics.removed && replica.raft.state_loss().is_none()
         };
-        let replica = match Replica::of_group(&node.host, group) {
+        let replica = Replica::of_group(&node.host, group);
+        replica.iter().try_for_each(|replica| group_id::check_not_replaced(replica, headers))?;
+        let replica = match replica {
             Some(replica) if takes_part(&replica) => return Ok(Self::Here(node, Arc::new(replica))),
             other => other,
         };
@@ -244,6 +248,9 @@ impl Encoding {
         if let Some(group) = node.group() {
             answer.headers_mut().insert(GROUP_HEADER, group.into());
         }
+        if let Some(id) = group_id::header(node) {
+            answer.headers_mut().insert(GROUP_ID_HEADER, id);
+        }
         answer
     }
 }
@@ -280,7 +287,8 @@ async fn open_session(
     };
     let form = Encoding::of(&headers);
     let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
-    let encoded = form.encode(&SessionAnswer { session: format!("{:032x}", opened.client_id) });
+    let in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
+    let encoded = form.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
@@ -292,19 +300,25 @@ struct WriteQuery {
     number: Option<u64>,
 }
 
-/// The group in the query of a write, and its session with the number of the write in it, if there is one.
-fn session(uri: &Uri) -> Result<(Named, Option<ClientSession>), AdminError> {
+/// The group in the query of a write, and its session with the number of the write in it, if there is one. The session
+/// of a planned group also has the id of that.
+fn session(uri: &Uri) -> Result<(Named, Option<ClientSession>, Option<ClusterId>), AdminError> {
     let usage = "?session=SESSION&number=N, with a session from POST session and the number of the write in it, from 1 on";
     let (named, WriteQuery { session, number }) = query(uri, usage)?;
-    let session = match (session, number) {
-        (None, None) => return Ok((named, None)),
-        (Some(session), Some(sequence @ 1..)) => u128::from_str_radix(&session, 16)
-            .ok()
-            .filter(|client_id| *client_id != ClientSession::TIME)
-            .map(|client_id| ClientSession { client_id, sequence }),
+    let parse = |session: &str, sequence| {
+        let (client_id, opened_in) = match session.split_once('.') {
+            Some((client_id, opened_in)) => (client_id, Some(group_id::parse(opened_in)?)),
+            None => (session, None),
+        };
+        let client_id = u128::from_str_radix(client_id, 16).ok().filter(|id| *id != ClientSession::TIME)?;
+        Some((Some(ClientSession { client_id, sequence }), opened_in))
+    };
+    let parsed = match (session, number) {
+        (None, None) => Some((None, None)),
+        (Some(session), Some(sequence @ 1..)) => parse(&session, sequence),
         _ => None,
     };
-    session.map(|session| (named, Some(session))).ok_or_else(|| not_understood(uri, usage))
+    parsed.map(|(session, opened_in)| (named, session, opened_in)).ok_or_else(|| not_understood(uri, usage))
 }
 
 fn write_failed(node: &Replica, error: WriteError) -> AdminError {
@@ -317,7 +331,7 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (named, session) = session(&uri)?;
+    let (named, session, opened_in) = session(&uri)?;
     let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
         Place::Here(alive, replica) => (alive, replica),
         Place::Elsewhere(forwarded, targets) => {
@@ -327,6 +341,7 @@ async fn write(
     };
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
+    group_id::check_session(&node, opened_in)?;
     let reply = app.write(&node, form, session, body).await?;
     Ok(form.answer(&node, reply))
 }

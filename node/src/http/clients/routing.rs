@@ -6,7 +6,9 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use openraft_client::api::{APP_PATH, Effect, ErrorBody, LEADER_HEADER, WITHIN_HEADER};
+use openraft_client::api::{
+    APP_PATH, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER, WITHIN_HEADER,
+};
 use openraft_client::exchange::{Answer, Request};
 use openraft_client::shared::SHORT_TRIES;
 use openraft_client::shared::attempts::{self, Next, Sent};
@@ -155,10 +157,10 @@ impl Forwarded<'_> {
             Request::new(Method::POST, format!("{APP_PATH}{call}?{}", self.uri.query().unwrap_or_default()))
                 .header(FORWARDED_HEADER, cluster.parse().expect("hexadecimal digits are a valid header"))
                 .header(WITHIN_HEADER, HeaderValue::from(within.as_millis() as u64));
-        match self.headers.get(header::CONTENT_TYPE) {
-            Some(kind) => request.header("content-type", kind.clone()),
-            None => request,
-        }
+        let passed = ["content-type", GROUP_ID_HEADER]
+            .into_iter()
+            .filter_map(|name| Some((name, self.headers.get(name)?)));
+        passed.fold(request, |request, (name, value)| request.header(name, value.clone()))
     }
 }
 
@@ -196,7 +198,7 @@ fn passed_back(target: &str, Answer { mut headers, body, .. }: Answer) -> Respon
     answer
         .headers_mut()
         .extend(leader.map(|leader| (header::HeaderName::from_static(LEADER_HEADER), leader)));
-    for name in [header::CONTENT_TYPE, header::HeaderName::from_static(openraft_client::api::GROUP_HEADER)] {
+    for name in ["content-type", GROUP_HEADER, GROUP_ID_HEADER].map(header::HeaderName::from_static) {
         answer.headers_mut().extend(headers.remove(&name).map(|value| (name, value)));
     }
     answer

@@ -1,8 +1,9 @@
 //! `Census`: the groups of a cluster, put together from what all members that answer say of their replicas.
 //!
 //! No node knows all groups. A group of which only silent nodes have a replica is not in the census, unless the
-//! plan has it.
+//! plan has it. `health` makes the verdict on the cluster from it.
 
+pub(crate) mod health;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -11,11 +12,9 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_engine::{ClusterId, LogId, StoreId};
-use serde::{Deserialize, Serialize};
 
 use super::holdings::{HeldReplica, Holdings};
-use super::misfit::advice_for_groups;
-use super::sets::{is_quorum, named};
+use super::sets::is_quorum;
 use crate::host::replica::Replica;
 
 /// How long a member may take to answer, unless the caller has less time.
@@ -29,10 +28,24 @@ pub(crate) struct Census {
     /// The store and the address of each member.
     pub(crate) members: BTreeMap<u64, (StoreId, String)>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
-    /// The groups of the plan, each with the members that it names. They exist even if none of those answers.
-    pub(crate) planned: BTreeMap<u64, Vec<u64>>,
+    /// Whether this node knows a leader of the group 0.
+    pub(crate) has_leader: bool,
+    /// The groups of the plan. They exist even if none of their nodes answers.
+    pub(crate) planned: BTreeMap<u64, Planned>,
     /// By the id of the node.
     pub(crate) answers: BTreeMap<u64, Holdings>,
+}
+
+/// What the plan says of a group.
+#[derive(Debug, Default)]
+pub(crate) struct Planned {
+    /// `None` until the group is complete.
+    pub(crate) id: Option<ClusterId>,
+    /// The members of the cluster that may have its data.
+    pub(crate) holders: Vec<u64>,
+    /// How many voters it should have in this cluster.
+    pub(crate) replicas: usize,
+    pub(crate) is_settled: bool,
 }
 
 /// One group, and its replicas by the ids of their nodes. There is at least one.
@@ -60,20 +73,32 @@ impl<'a> FoundGroup<'a> {
         self.newest(|_, _| true).is_some_and(|held| held.info.voters.contains(&id))
     }
 
+    pub(crate) fn has_data(&self) -> bool {
+        self.replicas.values().any(|held| held.has_data())
+    }
+
     /// Whether a majority of each voter set takes part, on nodes that `counts` accepts.
-    fn has_majority(&self, counts: impl Fn(u64) -> bool) -> bool {
-        let Some(newest) = self.newest(|_, _| true) else { return false };
-        let votes = |id: u64| {
-            let is_named = |held: &HeldReplica| match (held.store_id, newest.stores.get(&id)) {
+    pub(crate) fn has_majority(&self, counts: impl Fn(u64) -> bool) -> bool {
+        let (voter_sets, working) = self.voters();
+        is_quorum(&voter_sets, |id| counts(id) && working.contains(&id))
+    }
+
+    /// The voter sets, and the voters that take part with the store that the group names.
+    fn voters(&self) -> (Vec<BTreeSet<u64>>, BTreeSet<u64>) {
+        let newest = self.newest(|_, _| true).expect("a group that was found has a replica");
+        let votes = |id: &u64| {
+            let is_named = |held: &HeldReplica| match (held.store_id, newest.stores.get(id)) {
                 (Some(store_id), Some(named)) => store_id == *named,
                 _ => true,
             };
-            counts(id) && self.replicas.get(&id).is_some_and(|held| held.takes_part() && is_named(held))
+            self.replicas.get(id).is_some_and(|held| held.takes_part() && is_named(held))
         };
-        match newest.voter_sets.is_empty() {
-            true => is_quorum(&[newest.info.voters.iter().copied().collect()], votes),
-            false => is_quorum(&newest.voter_sets, votes),
-        }
+        let voter_sets = match newest.voter_sets.is_empty() {
+            true => vec![newest.info.voters.iter().copied().collect()],
+            false => newest.voter_sets.clone(),
+        };
+        let working = voter_sets.iter().flatten().copied().filter(votes).collect();
+        (voter_sets, working)
     }
 
     /// The node that says itself that it leads. A leader at rest notices only after minutes that it has lost
@@ -115,13 +140,16 @@ impl Census {
     }
 
     /// The groups that need one of the `leaving` nodes: it has their only copy, or it votes and the other
-    /// members of the cluster that answer are no majority.
+    /// members of the cluster that answer are no majority. A planned group that has no majority anyway does not need
+    /// its silent voters: they must go before it can be recovered.
     pub(crate) fn endangered_by(&self, leaving: &BTreeSet<u64>) -> BTreeSet<u64> {
         let stays = |id: u64| self.members.contains_key(&id) && !leaving.contains(&id);
         let endangered = |group: &FoundGroup<'_>| {
             let copies: Vec<_> = group.replicas.iter().filter(|(_, held)| held.has_data()).collect();
             let loses_all = !copies.is_empty() && copies.iter().all(|(id, _)| leaving.contains(id));
-            loses_all || (leaving.iter().any(|id| group.has_voter(*id)) && !group.has_majority(stays))
+            let is_lost = self.planned.contains_key(&group.number) && !group.has_majority(|_| true);
+            let is_needed = |id: &u64| group.has_voter(*id) && (!is_lost || group.replicas.contains_key(id));
+            loses_all || (leaving.iter().any(is_needed) && !group.has_majority(stays))
         };
         let groups = self.groups();
         let unseen =
@@ -136,98 +164,32 @@ impl Census {
 
     /// The planned groups of which no node that answers has data.
     fn unseen(&self, groups: &[FoundGroup<'_>]) -> impl Iterator<Item = (u64, &Vec<u64>)> {
-        let seen = groups.iter().filter(|group| group.replicas.values().any(|held| held.has_data()));
+        let seen = groups.iter().filter(|group| group.has_data());
         let seen: BTreeSet<u64> = seen.map(|group| group.number).collect();
         self.planned
             .iter()
-            .map(|(group, holders)| (*group, holders))
+            .map(|(group, planned)| (*group, &planned.holders))
             .filter(move |(group, _)| !seen.contains(group))
     }
 
-    /// Why a backup of the group 0 would not be one of the cluster.
-    fn why_no_backup(&self) -> Option<String> {
-        let groups: BTreeSet<u64> =
-            self.groups().iter().map(|group| group.number).chain(self.planned.keys().copied()).collect();
-        (!groups.is_empty()).then(|| {
-            format!(
-                "the cluster has {}, and a backup would have only the group 0. To save all groups, stop the nodes and copy their \
-                 directories",
-                named("group", &groups)
-            )
-        })
+    /// The groups that have data, without those whose number the plan has given to another id.
+    pub(crate) fn living_groups(&self) -> Vec<FoundGroup<'_>> {
+        let mut groups = self.groups();
+        groups.retain(|group| {
+            let is_current =
+                |planned: &Planned| planned.id.is_some() && group.id.is_none_or(|id| Some(id) == planned.id);
+            group.has_data() && self.planned.get(&group.number).is_none_or(is_current)
+        });
+        groups
     }
 
-    fn health(&self) -> GroupsHealth {
-        let groups = self.groups();
-        let has_data = |group: &&FoundGroup<'_>| group.replicas.values().any(|held| held.has_data());
-        let leaderless = groups.iter().filter(has_data).filter(|group| group.leader().is_none());
-        let listed: BTreeSet<u64> = groups.iter().map(|group| group.number).collect();
-        let unlisted = self.planned.keys().filter(|group| !listed.contains(group));
-        let unseen = self.unseen(&groups).map(|(group, _)| group);
-        let leaderless: BTreeSet<u64> = leaderless.map(|group| group.number).chain(unseen).collect();
-        let misfits = self.answers.iter().flat_map(|(id, holdings)| {
-            let unfit = |held: &HeldReplica| Some((held.info.group, held.unfit?, held.info.voters == [*id]));
-            advice_for_groups(*id, holdings.groups.iter().filter_map(unfit))
-        });
-        let undialled = self.answers.iter().flat_map(|(id, holdings)| {
-            holdings.lost_leaders.iter().map(move |sentence| format!("node {id} says: {sentence}"))
-        });
-        GroupsHealth {
-            undialled: undialled.collect(),
-            groups: groups.len() + unlisted.count(),
-            leaderless: leaderless.into_iter().collect(),
-            misfits: misfits.collect(),
-            silent: self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect(),
-        }
-    }
-}
-
-/// The state of the groups of a cluster, according to the members that answer. The group 0 is not among them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct GroupsHealth {
-    /// How many groups there are.
-    pub groups: usize,
-    /// The groups in which no node leads that answers and has a majority of voters that answer.
-    pub leaderless: Vec<u64>,
-    /// The nodes that take no part in groups of theirs, in sentences that say what to do.
-    pub misfits: Vec<String>,
-    /// The members that did not answer. A group that only they have is not known.
-    pub silent: Vec<u64>,
-    /// The leaders to which a member cannot connect, in sentences. Here the group 0 counts too.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub undialled: Vec<String>,
-}
-
-impl GroupsHealth {
-    /// What is wrong with the groups, in sentences; empty if nothing is.
-    pub fn faults(&self) -> Vec<String> {
-        let leaderless = (!self.leaderless.is_empty()).then(|| {
-            let groups = named("group", &self.leaderless.iter().copied().collect());
-            match self.silent.is_empty() {
-                true => format!("no node leads {groups}"),
-                false => {
-                    let silent = named("node", &self.silent.iter().copied().collect());
-                    format!("no node leads {groups}; no answer comes from {silent}")
-                }
-            }
-        });
-        leaderless.into_iter().chain(self.misfits.iter().chain(&self.undialled).cloned()).collect()
+    /// The members that do not answer.
+    pub(crate) fn silent(&self) -> BTreeSet<u64> {
+        self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect()
     }
 }
 
 impl Replica {
-    /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
-    pub(crate) async fn groups_health(&self, within: Duration) -> GroupsHealth {
-        self.census(None, within).await.health()
-    }
-
-    /// Why a backup is refused, if this node or a member that answers has groups.
-    pub(crate) async fn why_no_backup(&self) -> Option<String> {
-        self.census(None, CENSUS_WITHIN).await.why_no_backup()
-    }
-
     /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member
     /// has this id.
     pub(crate) fn census<'a>(
@@ -270,6 +232,7 @@ impl Replica {
             membership: metrics.membership.log_id,
             members: members.collect(),
             voter_sets: membership.voters().to_vec(),
+            has_leader: metrics.current_leader.is_some(),
             planned: self.planned_groups(),
             answers: BTreeMap::new(),
         }

@@ -1,7 +1,11 @@
 use maplit::btreeset;
 
+use openraft_client::Consistency;
+
+use super::health::Verdict;
 use super::*;
 use crate::members::misfit::Unfit;
+use crate::members::sets::named;
 use crate::observe::group_info::GroupInfo;
 
 /// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its
@@ -13,6 +17,7 @@ pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
         membership: None,
         members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
         voter_sets: vec![(1..=count).collect()],
+        has_leader: true,
         planned: BTreeMap::new(),
         answers: answering.iter().map(answer).collect(),
     }
@@ -42,9 +47,16 @@ impl Census {
                 stores: voters.iter().map(|id| (*id, store(*id))).collect(),
                 voter_sets: vec![voters.iter().copied().collect()],
                 is_planned: false,
-                unfit: None,
+                ..HeldReplica::default()
             });
         }
+        self
+    }
+
+    /// Lets the plan have a group that [`with`](Self::with) has made, with three replicas.
+    fn planning(mut self, group: u64, voters: &[u64]) -> Self {
+        let id = Some(ClusterId(voters[0].into()));
+        self.planned.insert(group, Planned { id, holders: voters.to_vec(), replicas: 3, is_settled: true });
         self
     }
 
@@ -131,11 +143,64 @@ fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
 }
 
 #[test]
-fn only_a_group_that_has_not_ended_prevents_a_backup() {
-    let census = cluster(2, &[1, 2]).with(7, &[2]);
-    assert!(census.why_no_backup().unwrap().contains("the group 7"));
+fn a_backup_takes_every_group_that_has_not_ended_or_is_refused() {
+    let groups =
+        |census: &Census, consistency| census.sources(consistency).map(|all| Vec::from_iter(all.into_keys()));
+    let refusal = |census: Census| groups(&census, Consistency::Linearizable).unwrap_err();
+    let census = cluster(2, &[1, 2]).with(7, &[2]).with(8, &[1]);
+    assert_eq!(groups(&census, Consistency::Linearizable), Ok(vec![7, 8]));
     let ended = census.changed(2, |node| node.groups[0].info.role = "destroyed".to_owned());
-    assert_eq!(ended.why_no_backup(), None);
+    assert_eq!(groups(&ended, Consistency::Linearizable), Ok(vec![8]));
+
+    let without_majority = || cluster(3, &[1]).with(7, &[1, 2, 3]);
+    assert!(refusal(without_majority()).contains("would lack the group 7"));
+    assert_eq!(groups(&without_majority(), Consistency::Stale), Ok(vec![7]));
+    assert!(
+        refusal(cluster(2, &[1, 2]).with(7, &[1]).with(7, &[2])).contains("two groups with the number 7")
+    );
+    assert!(refusal(cluster(1, &[1]).with(7, &[1]).of_the_earlier_release()).contains("release 0.3.0"));
+    let one_is_down = || cluster(3, &[1, 2]).with(7, &[1, 2, 3]);
+    assert!(refusal(one_is_down()).contains("only on the node 3"));
+    assert_eq!(groups(&one_is_down().planning(7, &[1, 2, 3]), Consistency::Linearizable), Ok(vec![7]));
+    assert!(
+        refusal(one_is_down().planning(7, &[1, 2, 3]).planning(8, &[3])).contains("would lack the group 8")
+    );
+}
+
+#[test]
+fn a_planned_group_without_a_majority_needs_only_the_voters_that_answer() {
+    let census = cluster(5, &[1, 2, 3]).with(7, &[1, 4, 5]);
+    assert_eq!(census.needs(4), [7]);
+    let census = census.planning(7, &[1, 4, 5]);
+    assert_eq!((census.needs(4), census.needs(1)), (vec![], vec![7]));
+}
+
+#[test]
+fn the_verdict_is_that_of_the_worst_group() {
+    let with = |answering| cluster(5, answering).with(7, &[1, 2, 3]).with(8, &[1, 4, 5]);
+    let summaries =
+        [&[1, 2, 3, 4, 5][..], &[1, 2, 3, 4], &[1, 2, 3], &[1, 2]].map(|it| with(it).health().summary);
+    let expected = [
+        "healthy: it bears the failure of 1 more node",
+        "degraded: it bears no further failure; too few replicas in the groups 0, 8; no answer comes from the node 5",
+        "down: no node leads the group 8; too few replicas in the group 0; no answer comes from the nodes 4, 5",
+        "down: no node leads the groups 0, 8; too few replicas in the group 7; no answer comes from the nodes 3, 4, 5",
+    ];
+    assert_eq!(summaries, expected.map(|words| format!("the cluster is {words}")));
+    assert_eq!(cluster(5, &[1, 2, 3, 4, 5]).health().bears_failures, 2);
+}
+
+#[test]
+fn a_planned_group_has_too_few_replicas_by_the_number_in_the_plan() {
+    let health = |voters: &[u64], answering| {
+        let mut census = cluster(4, answering).with(7, voters).planning(7, voters);
+        census.planned.entry(7).and_modify(|planned| planned.is_settled = false);
+        census.voter_sets = vec![btreeset! { 1, 2, 3 }];
+        let health = census.health();
+        (health.verdict, health.too_few_replicas, health.moving, health.bears_failures)
+    };
+    assert_eq!(health(&[1, 2], &[1, 2, 3, 4]), (Some(Verdict::Degraded), vec![7], vec![7], 0));
+    assert_eq!(health(&[1, 2, 3, 4], &[1, 2, 3]), (Some(Verdict::Healthy), vec![], vec![7], 0));
 }
 
 #[test]

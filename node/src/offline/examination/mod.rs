@@ -5,11 +5,11 @@ pub(crate) mod group;
 pub(crate) mod reading;
 pub(crate) mod state;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{GroupStore, Identity, IdentityStore, StorageError};
+use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, StorageError};
 use openraft_storage_sled::{OpenError, SledStore};
 use serde::Serialize;
 
@@ -51,6 +51,9 @@ pub struct Examination {
     /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is
     /// behind its log.
     pub damage: Vec<String>,
+    /// The groups of which the node knows that they have ended, with their ids.
+    #[serde(skip)]
+    pub(crate) destroyed: BTreeMap<u64, Option<String>>,
 }
 
 /// Why a directory was not examined.
@@ -113,6 +116,10 @@ impl Examination {
         for group in numbers {
             groups.push(examine(store, group, records.get(&group), opener).await?);
         }
+        let destroyed = |(group, record): (&u64, &GroupRecord<_>)| {
+            matches!(record.stage, GroupStage::Destroyed { .. })
+                .then(|| (*group, record.group_id.map(|id| id.to_string())))
+        };
         Ok(Self {
             dir: dir.to_owned(),
             id: replica.node_id,
@@ -121,6 +128,7 @@ impl Examination {
             cluster_id: cluster_id.map(|id| id.to_string()),
             groups,
             damage,
+            destroyed: records.iter().filter_map(destroyed).collect(),
         })
     }
 

@@ -113,7 +113,7 @@ impl Comparison {
 }
 
 impl Choice {
-    fn of(own: &Examination, plan: &RecoveryPlan) -> Self {
+    pub(super) fn of(own: &Examination, plan: &RecoveryPlan) -> Self {
         let is_voter =
             |group: &GroupExamination| group.members.iter().any(|member| member.id == own.id && member.voter);
         let learners =
@@ -132,7 +132,7 @@ impl Choice {
     }
 
     /// Notes what `other` has of `group` that a state lacks which is made from `own` and ends with `kept`.
-    fn compare(
+    pub(super) fn compare(
         &mut self,
         group: u64,
         own: Option<&GroupExamination>,

@@ -3,11 +3,13 @@
 use std::ops::Range;
 
 use openraft_adapters::{
-    GroupRecord, GroupStage, GroupStore, Snapshot, SnapshotMetaOf, StorageError, flushed,
+    EntryRange, GroupRecord, GroupStage, GroupStore, IoFlushed, RaftLogStorage, Snapshot, SnapshotMetaOf,
+    StorageError, flushed,
 };
-use openraft_engine::{LogIdOptionExt, SavedVote};
+use openraft_engine::{LogId, LogIdOptionExt, SavedVote, StoreId};
 use openraft_storage_sled::SnapshotWriter;
 
+use super::combination::Taken;
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::{Survivor, states};
 use crate::app::pipe::CHUNK_BYTES;
@@ -39,6 +41,7 @@ pub(super) async fn carry_out(
     for (group, group_plan) in &plan.groups {
         match group_plan {
             GroupPlan::Kept(kept) => mend(store, *group, kept, sources).await?,
+            GroupPlan::Taken(taken) => take(store, *group, taken, sources).await?,
             GroupPlan::Empty | GroupPlan::GivenUp(_) => remove(store, *group).await?,
         }
     }
@@ -70,13 +73,38 @@ async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Survivor])
         flushed(|io| log.purge(*upto, io)).await?;
     }
     for (indexes, source) in fills {
-        copy_entries(&sources[*source].store, store, group, indexes.clone()).await?;
+        copy_entries(&sources[*source].store, store, group, indexes.clone(), RaftLogStorage::repair).await?;
     }
     if !cut.is_empty() {
         flushed(|io| log.truncate(cut.start, io)).await?;
     }
+    check_whole(store, group, *last).await
+}
+
+/// Puts the replica of another directory in the place of this one's. What a crash leaves of the copy is an earlier state
+/// of that replica, so the next recovery takes the rest too.
+async fn take(store: &Store, group: u64, taken: &Taken, sources: &[Survivor]) -> Result<(), StorageError> {
+    let Taken { source, group_id, snapshot, kept } = taken;
+    remove(store, group).await?;
+    let (store_id, stage) = (StoreId(GroupStore::draw(&**store)?), GroupStage::Halted);
+    GroupStore::record(&**store, group, Some(GroupRecord { store_id, group_id: *group_id, stage })).await?;
+    if let Some((from, covered)) = snapshot {
+        copy_snapshot(&sources[*from], store, group).await?;
+        flushed(|io| store.log(group).purge(*covered, io)).await?;
+    }
+    let (mut next, end) = (snapshot.map(|(_, covered)| covered).next_index(), kept.last.index + 1);
+    for (indexes, from) in kept.fills.iter().chain([&(end..end, *source)]) {
+        for (indexes, from) in [(next..indexes.start, source), (indexes.clone(), from)] {
+            copy_entries(&sources[*from].store, store, group, indexes, RaftLogStorage::append).await?;
+        }
+        next = indexes.end;
+    }
+    check_whole(store, group, kept.last).await
+}
+
+async fn check_whole(store: &Store, group: u64, last: LogId<u64>) -> Result<(), StorageError> {
     let found = examine(store, group, None, None).await?;
-    if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(*last) {
+    if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(last) {
         let reason = format!("it should be whole up to entry {}: {}", last.index, found.damage.join("; "));
         return Err(StorageError::message(format!("reading group {group} back"), reason));
     }
@@ -125,6 +153,7 @@ async fn copy_entries(
     to: &Store,
     group: u64,
     mut indexes: Range<u64>,
+    write: fn(&(dyn RaftLogStorage<AnyTypes> + 'static), EntryRange<AnyTypes>, IoFlushed),
 ) -> Result<(), StorageError> {
     let action = || format!("copying entries from {}", from.dir().display());
     let (reader, log) = (from.log(group).reader(), to.log(group));
@@ -132,7 +161,7 @@ async fn copy_entries(
         let read = reader.read(indexes.clone(), CHUNK_BYTES as u64).await;
         let entries = read.map_err(|error| StorageError::new(action(), &error))?;
         indexes.start = entries.end_index().ok_or_else(|| StorageError::message(action(), "it has none"))?;
-        flushed(|io| log.repair(entries, io)).await?;
+        flushed(|io| write(&*log, entries, io)).await?;
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! Recovery after a majority is permanently lost: reads the surviving directories, and makes a new cluster
 //! from one.
 //!
-//! `plan` decides what becomes of each group of a directory, and `comparison` which directory to take. Both
-//! only compute. `keep` copies a damaged directory, and then `mend` carries out the plan, with `states`
+//! `plan` decides what becomes of each group of a directory, `comparison` which directory to take, and
+//! `combination` which to take each group from. They only compute. `keep` copies a damaged directory, and then `mend` carries out the plan, with `states`
 //! for those on disk.
 
+pub(crate) mod combination;
 pub(crate) mod comparison;
 mod keep;
 mod mend;
@@ -22,6 +23,7 @@ use openraft_engine::{BasicNode, LogId};
 use openraft_network_http::Dialer;
 use openraft_storage_sled::{OpenError, SledStore};
 
+use self::combination::{Combination, Taken};
 use self::plan::RecoveryPlan;
 use super::any_types::Store;
 use super::examination::{Examination, open};
@@ -123,6 +125,12 @@ pub enum RecoveryError {
     OtherCluster {
         /// That directory.
         dir: PathBuf,
+    },
+    /// The groups of the directories cannot be put together.
+    #[error("the directories cannot be combined: {reason}")]
+    NotCombined {
+        /// Why.
+        reason: String,
     },
     /// Something could not be read or written. If the recovery had begun, the same call continues it.
     #[error(transparent)]
@@ -280,7 +288,31 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`]. It is `Damaged` if nothing of the group 0 can be used.
     pub async fn prepare(self, address: Option<&str>, sources: Vec<Self>) -> Result<Recovery, RecoveryError> {
-        if self.needs_no_recovery() {
+        self.prepare_with(address, sources, BTreeMap::new()).await
+    }
+
+    /// Like [`prepare`](Self::prepare), with each group from the directory that has most of it. The one with most of the
+    /// group 0 becomes the node, and the others are only read. [`Combination`] says beforehand what is lost. If the
+    /// recovery is interrupted, repeat it with the same directories in the same order.
+    ///
+    /// # Errors
+    /// See [`RecoveryError`].
+    pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
+        let Combination { target, taken, losses, .. } = Combination::of(&survivors)?;
+        let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
+        // What is lost may be in a replica that is replaced.
+        let copy =
+            recovery.copy.clone().or_else(|| (!losses.is_empty()).then(|| keep::free_place(&recovery.dir)));
+        Ok(Recovery { copy, ..recovery })
+    }
+
+    async fn prepare_with(
+        self,
+        address: Option<&str>,
+        sources: Vec<Self>,
+        taken: BTreeMap<u64, Taken>,
+    ) -> Result<Recovery, RecoveryError> {
+        if self.needs_no_recovery() && taken.is_empty() {
             return Err(RecoveryError::OnlyVoter { id: self.id });
         }
         let examined: Vec<_> = sources.iter().map(|source| &source.examination).collect();
@@ -293,7 +325,8 @@ impl Survivor {
         // The recovery rewrites the records, and could not be finished without them.
         GroupStore::records(&*self.store)?;
         let make_plan = if self.unfinished { RecoveryPlan::to_finish } else { RecoveryPlan::of };
-        let plan = make_plan(&self.examination, &examined);
+        let mut plan = make_plan(&self.examination, &examined);
+        plan.take(taken, &self.dir);
         if let Some(reason) = plan.needs_application() {
             return Err(RecoveryError::Damaged {
                 dir: self.dir,
@@ -312,9 +345,20 @@ impl Survivor {
         if !answering.is_empty() {
             return Err(RecoveryError::MembersAnswer { answering });
         }
-        let copy = (self.examination.is_damaged() || plan.gives_up()).then(|| keep::free_place(&self.dir));
+        let copy = (self.examination.is_damaged() || plan.gives_up() || plan.fills_from_itself)
+            .then(|| keep::free_place(&self.dir));
         let (last_log_id, changes) = (plan.last_kept(GROUP), plan.describe());
-        Ok(Recovery { address, last_log_id, changes, copy, plan, survivor: self, sources })
+        Ok(Recovery {
+            id: self.id,
+            dir: self.dir.clone(),
+            address,
+            last_log_id,
+            changes,
+            copy,
+            plan,
+            survivor: self,
+            sources,
+        })
     }
 
     fn new_address(&self, given: Option<&str>, sources: &[Self]) -> Result<String, RecoveryError> {
@@ -340,6 +384,10 @@ impl Survivor {
 #[non_exhaustive]
 #[must_use = "nothing is recovered before `carry_out`"]
 pub struct Recovery {
+    /// The node that becomes the only member.
+    pub id: u64,
+    /// Its directory. No other one is changed.
+    pub dir: PathBuf,
     /// Where others will find the node.
     pub address: String,
     /// The last entry of the group 0 that the new cluster will have.
@@ -364,11 +412,14 @@ impl Recovery {
     /// # Cancellation
     /// As after an error. Once something is cut off, the node takes no part in the old cluster any more.
     pub async fn carry_out(self) -> Result<(), RecoveryError> {
-        let Self { address, copy, plan, survivor, sources, .. } = self;
+        let Self { address, copy, plan, survivor, mut sources, .. } = self;
         let Survivor { dir, store: read_only, examination, opener, .. } = survivor;
         // Opening for writing may already reuse damaged files, so the copy comes first.
         if let Some(copy) = copy {
             keep::copy(&dir, &copy).await?;
+            if plan.fills_from_itself {
+                sources.push(Survivor::open_with(copy, opener.as_ref()).await?);
+            }
         }
         drop(read_only);
         let store = open(&dir, SledStore::open_existing).await??;

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
+use super::combination::Taken;
 use crate::observe::report::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
@@ -22,6 +23,8 @@ type Id = LogId<u64>;
 pub(super) struct RecoveryPlan {
     pub(super) groups: BTreeMap<u64, GroupPlan>,
     sources: Vec<PathBuf>,
+    /// Whether a replica that is replaced has what its successor lacks. That is read from the copy of the directory.
+    pub(super) fills_from_itself: bool,
     /// Whether the directory had lost something before: the end of its log, a vote, or records.
     is_incomplete: bool,
     /// Whether a source may be of another history, and no other source continues the logs.
@@ -37,10 +40,12 @@ pub(super) enum GroupPlan {
     Empty,
     /// The replica is removed with what it holds, for this reason.
     GivenUp(&'static str),
+    /// Another directory has more of the group. Its replica takes the place of this one, if there is one.
+    Taken(Taken),
 }
 
 /// How a group gets a state without a gap.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeptState {
     /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not
     /// count.
@@ -91,7 +96,7 @@ impl RecoveryPlan {
         let is_in_doubt = |group: &&GroupExamination| {
             let is_plain = match &groups[&group.group] {
                 GroupPlan::Kept(kept) => kept.snapshot == SnapshotStep::Keep && kept.cut.is_empty(),
-                GroupPlan::Empty => true,
+                GroupPlan::Empty | GroupPlan::Taken(_) => true,
                 GroupPlan::GivenUp(_) => false,
             };
             // Otherwise the state may have entries that the log lacks.
@@ -102,6 +107,7 @@ impl RecoveryPlan {
         Self {
             unexamined: own.groups.iter().find(is_in_doubt).map(|group| group.group),
             groups,
+            fills_from_itself: false,
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
             is_incomplete: own.is_incomplete(),
             is_contradicted: !continuing.contains(&true)
@@ -113,7 +119,7 @@ impl RecoveryPlan {
     pub(super) fn obstacle(&self) -> Option<String> {
         let reason = match self.groups.get(&GROUP) {
             _ if self.unexamined.is_some() => return self.needs_application(),
-            Some(GroupPlan::Kept(_)) => return None,
+            Some(GroupPlan::Kept(_) | GroupPlan::Taken(_)) => return None,
             Some(GroupPlan::GivenUp(reason)) => reason,
             Some(GroupPlan::Empty) | None => "its log is empty",
         };
@@ -133,7 +139,7 @@ impl RecoveryPlan {
     /// The last entry of `group` that the new cluster will have.
     pub(super) fn last_kept(&self, group: u64) -> Option<Id> {
         match self.groups.get(&group)? {
-            GroupPlan::Kept(kept) => Some(kept.last),
+            GroupPlan::Kept(kept) | GroupPlan::Taken(Taken { kept, .. }) => Some(kept.last),
             GroupPlan::Empty | GroupPlan::GivenUp(_) => None,
         }
     }
@@ -142,7 +148,7 @@ impl RecoveryPlan {
     pub(super) fn gives_up(&self) -> bool {
         self.groups.values().any(|group_plan| match group_plan {
             GroupPlan::Kept(kept) => !kept.cut.is_empty(),
-            GroupPlan::Empty => false,
+            GroupPlan::Empty | GroupPlan::Taken(_) => false,
             GroupPlan::GivenUp(_) => true,
         })
     }
@@ -152,7 +158,8 @@ impl RecoveryPlan {
     /// the copy of another one is complete.
     pub(super) fn sets_back(&self) -> bool {
         let removes_only_copy = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
-        self.gives_up() || self.groups.values().any(removes_only_copy)
+        let takes = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Taken(_));
+        self.gives_up() || self.groups.values().any(removes_only_copy) || self.groups.values().any(takes)
     }
 
     /// Whether the directory must be marked as contradicted first. Its changes may erase the entries that show
@@ -160,6 +167,13 @@ impl RecoveryPlan {
     /// The mark bars all sources from that, so it is left out if this plan needs one for it.
     pub(super) fn keeps_contradiction(&self) -> bool {
         self.is_contradicted && (self.is_incomplete || self.sets_back())
+    }
+
+    /// Lets these groups come from other directories. The directory `own` is their last source.
+    pub(super) fn take(&mut self, taken: BTreeMap<u64, Taken>, own: &Path) {
+        self.fills_from_itself = taken.values().any(|taken| taken.uses(self.sources.len()));
+        self.sources.extend(self.fills_from_itself.then(|| own.to_owned()));
+        self.groups.extend(taken.into_iter().map(|(group, taken)| (group, GroupPlan::Taken(taken))));
     }
 
     /// The directories from which something is taken.
@@ -191,6 +205,7 @@ impl RecoveryPlan {
                 GroupPlan::Empty => {
                     vec!["it is left out, because this node has received nothing of it".to_owned()]
                 }
+                GroupPlan::Taken(Taken { kept, .. }) => self.describe_steps(*group, kept),
                 GroupPlan::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
             };
             said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
@@ -360,7 +375,7 @@ impl Examination {
         self.cluster_id.is_none() && !self.damage.is_empty()
     }
 
-    fn has_member(&self, other: &Self) -> bool {
+    pub(super) fn has_member(&self, other: &Self) -> bool {
         let mut members = self.group(GROUP).into_iter().flat_map(|group| &group.members);
         members.any(|member| member.store_id.as_ref() == Some(&other.store_id))
     }

@@ -1,5 +1,6 @@
 //! Plans and comparisons, for directories that are only described.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -7,7 +8,7 @@ use openraft_engine::LogId;
 
 use super::comparison::Comparison;
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
-use crate::{Examination, GroupExamination, LogFault, MemberStatus};
+use crate::{Combination, Examination, GroupExamination, LogFault, MemberStatus};
 
 fn id(term: u64, index: u64) -> LogId<u64> {
     LogId::new(term, 1, index)
@@ -65,6 +66,7 @@ fn dir(name: &str, groups: impl Into<Vec<GroupExamination>>) -> Examination {
         cluster_id: Some("one".to_owned()),
         groups: groups.into(),
         damage: Vec::new(),
+        destroyed: BTreeMap::new(),
     }
 }
 
@@ -374,4 +376,53 @@ fn two_replicas_without_an_id_and_without_a_common_member_may_be_twins() {
     };
     assert_eq!((filled("first"), filled("twin")), (Some(id(1, 20)), Some(id(1, 4))));
     assert_eq!(compare([log(0, 3), on("first", log(7, 20))], [log(0, 3), on("twin", log(7, 10))]).best, None);
+}
+
+/// The directory of each group, with the group 0 first, and the losses.
+fn combined(dirs: &[Examination]) -> (String, Vec<String>) {
+    let combination = Combination::of_examined(&dirs.iter().collect::<Vec<_>>()).unwrap();
+    let sources = [&combination.dir].into_iter().chain(combination.groups.values());
+    (sources.map(|dir| dir.display().to_string()).collect(), combination.losses)
+}
+
+#[test]
+fn a_combination_takes_each_group_from_the_directory_with_the_highest_last_entry() {
+    let seven = |last| log(7, last).named("7");
+    let first = dir("a", [log(0, 5), seven(90), log(8, 30).named("8").damaged(10..11)]);
+    let second = dir("b", [log(0, 6), seven(50).next_term(50), log(8, 20).named("8")]);
+    let third = dir("c", [log(0, 6), log(8, 15).named("8"), log(9, 3).named("9")]);
+    // The third one has the entry that the first one lacks.
+    assert_eq!(combined(&[first, second, third]), ("bbac".to_owned(), Vec::new()));
+}
+
+#[test]
+fn a_combination_takes_no_replaced_id_and_no_destroyed_group_and_names_a_twin() {
+    let (old, new) = ("0001706c616e6e65", "0002706c616e6e65");
+    let first = dir("a", [log(0, 5), log(7, 20).named(new), log(9, 4).named("9")]);
+    let second = dir("b", [log(0, 5), log(7, 90).named(old), log(8, 5).named("8"), log(9, 3).named("99")]);
+    let first = Examination { destroyed: [(8, Some("8".to_owned()))].into(), ..first };
+    let (sources, losses) = combined(&[first, second]);
+    assert_eq!(sources, "aaa");
+    assert!(matches!(&losses[..], [loss] if loss.starts_with("group 9: all that b has")), "{losses:?}");
+}
+
+#[test]
+fn the_directory_that_becomes_the_node_fills_the_damage_of_a_longer_replica() {
+    let (first, second) = (
+        dir("a", [log(0, 6), log(7, 14).named("7")]),
+        dir("b", [log(0, 5), log(7, 16).named("7").damaged(11..12)]),
+    );
+    assert_eq!(combined(&[first, second]), ("ab".to_owned(), Vec::new()));
+}
+
+#[test]
+fn a_combination_names_the_groups_that_are_missing_or_come_only_from_removed_nodes() {
+    let member = dir("a", [log(0, 6), log(1, 5).named("1"), log(4, 5).named("4")]);
+    let removed = Examination { id: 2, ..dir("b", [log(0, 5), log(3, 5).named("3")]) };
+    let cautions = Combination::of_examined(&[&member, &removed]).unwrap().cautions.join("\n");
+    assert!(
+        cautions.contains("have the group 3, perhaps from long ago")
+            && cautions.contains("no directory has the group 2\n"),
+        "{cautions}"
+    );
 }

@@ -46,6 +46,9 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
     soon(leader.raft_node().raft().trigger().snapshot()).await.unwrap();
     let purged = leader.raft_node().raft().wait(None).metrics(|m| m.purged.is_some(), "a purge");
     soon(purged).await.unwrap();
+    // A cluster with groups has a verdict.
+    soon(leader.groups().lead(7)).await.unwrap();
+    until(|| leader.raft_node().prometheus().contains("raft_cluster_verdict")).await;
 
     let request = Request::get("/metrics").body(Body::empty()).unwrap();
     let answer = soon(leader.raft_node().admin_routes().call(request)).await.unwrap();

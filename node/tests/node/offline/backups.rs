@@ -42,16 +42,12 @@ async fn a_backup_has_the_last_acknowledged_write_although_the_metrics_lag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_group_gives_no_backup() {
+async fn a_node_with_a_group_has_it_in_its_backup() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = alone(&dir.path().join("data")).await;
     node.groups().lead(7).await.unwrap();
     for consistency in [Consistency::Linearizable, Consistency::Stale] {
-        let refused = node.raft_node().backup(consistency).await.err();
-        assert!(
-            matches!(&refused, Some(BackupError::HasGroups { reason }) if reason.contains('7')),
-            "{refused:?}"
-        );
+        assert_eq!(save(&node, consistency, &dir.path().join("backup")).await.groups, [7]);
     }
     end([node]).await;
 }

@@ -1,7 +1,8 @@
 //! Runs in which the library's plan places the groups. The operator only adds, drains, loses and replaces nodes
-//! (`tasks`), and `checks` says what the plan must do meanwhile.
+//! (`tasks`), and `checks` says what the plan must do meanwhile. In the end, groups may lose their majority (`loss`).
 
 pub(crate) mod checks;
+pub(crate) mod loss;
 pub(crate) mod tasks;
 
 use std::time::Duration;

@@ -53,7 +53,7 @@ fn let_faults_begin(scene: &Scene) {
 }
 
 /// Does not wait until the node has its share, so the next task meets those moves.
-async fn grow(scene: &Scene) {
+pub(super) async fn grow(scene: &Scene) {
     let new = scene.cluster.ids().last().map_or(1, |last| last + 1);
     scene.tell(format_args!("node {new} joins"));
     scene.cluster.set_joins(new, true);
@@ -64,18 +64,18 @@ async fn grow(scene: &Scene) {
 }
 
 /// From now on, the operator does not ask this node.
-fn leave_out(scene: &Scene, id: u64) {
+pub(super) fn leave_out(scene: &Scene, id: u64) {
     scene.book().groups.entry(0).or_default().holders.remove(&id);
 }
 
-async fn remove(scene: &Scene, how: Removal) {
+pub(super) async fn remove(scene: &Scene, how: Removal) {
     let attempt =
         || ask(&scene.cluster, scene.any_present(0), async move |node| node.raft_node().remove(how).await);
     scene.until(format!("removing node {}", how.id), attempt).await;
     scene.tell(format_args!("node {} is removed", how.id));
 }
 
-fn switch_off(scene: &Scene, id: u64) {
+pub(super) fn switch_off(scene: &Scene, id: u64) {
     let mut book = scene.book();
     book.members.remove(&id);
     book.held.remove(&id);

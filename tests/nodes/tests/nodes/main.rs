@@ -1,5 +1,8 @@
 //! Stories of whole nodes on virtual time, and a few seeds of the simulation.
 
+mod adopted_groups;
+mod group_backups;
+mod lost_groups;
 mod lost_states;
 mod older_programs;
 mod on_disk;

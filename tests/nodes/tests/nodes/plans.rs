@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::{
-    Client, ClusterVersion, Consistency, GroupError, GroupPlan, NodeState, PlanStatus, SlotMap, WriteError,
-    slot_of,
+    Client, ClusterVersion, Consistency, GroupError, GroupPlan, GroupsHealth, NodeState, PlanStatus, SlotMap,
+    WriteError, slot_of,
 };
 use openraft_node_simulation::{Ledger, Write, open_journal};
 
@@ -61,7 +61,11 @@ pub(crate) async fn check(client: &Client<Ledger>, groups: impl IntoIterator<Ite
     }
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, WriteError>) -> String {
+pub(crate) async fn health(cluster: &Cluster, id: u64) -> GroupsHealth {
+    cluster.on(id, async |node| node.raft_node().groups_health(2 * SECOND).await).await.unwrap()
+}
+
+pub(crate) fn refusal<T: std::fmt::Debug>(result: Result<T, WriteError>) -> String {
     let Err(WriteError::Refused { reason }) = result else { panic!("{result:?}") };
     reason
 }

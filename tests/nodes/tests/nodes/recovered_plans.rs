@@ -1,7 +1,8 @@
-//! What a plan does after its cluster was recovered from one directory.
+//! What a plan does after its cluster was recovered from what is left of its directories.
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Consistency, GroupPlan, NodeState, PlanStatus, RecoveryError, Survivor};
+use openraft_node::{Combination, Consistency, GroupPlan, NodeState, PlanStatus, RecoveryError, Survivor};
+use openraft_node_simulation::Write;
 
 use crate::plans::{check, fill, groups_on, settled, start};
 use crate::{Cluster, SECOND, file};
@@ -92,4 +93,51 @@ async fn a_recovery_that_cuts_the_group_0_keeps_the_plan_and_makes_no_group_anew
         assert!(groups_on(&plan, 1).len() + 1 >= kept.len(), "one bit costs one group at most: {plan:?}");
     }
     assert!(older > 0, "no recovery has cut the plan");
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_directories_give_every_group_from_the_one_that_has_most_of_it() {
+    for is_on_disk in [false, true] {
+        let cluster = start(4, GroupPlan::new(8, 3), is_on_disk).await;
+        fill(&cluster.client(), 1..=8).await;
+        sleep(SECOND).await;
+        let ahead = groups_on(&plan(&cluster).unwrap(), 2);
+        // Node 1 misses these writes.
+        cluster.crash(1);
+        for group in &ahead {
+            cluster.client().group(*group).write(Write::named(100)).await.unwrap();
+        }
+        sleep(SECOND).await;
+        let second = cluster.machine(2).disk().copy(Cluster::DIRECTORY.as_ref()).unwrap();
+        (2..=4).for_each(|id| cluster.crash(id));
+        cluster.machine(1).disk().put("/second".as_ref(), &second);
+        let address = cluster.address(1).to_string();
+        let combine = async move {
+            let opener = openraft_node_simulation::opener();
+            let open = async |opener| -> Result<_, RecoveryError> {
+                Ok(vec![
+                    Survivor::open_with(Cluster::DIRECTORY, opener).await?,
+                    Survivor::open_with("/second", opener).await?,
+                ])
+            };
+            let without_application = Combination::of(&open(None).await?).map_err(|error| error.to_string());
+            assert_eq!(without_application.is_err_and(|error| error.contains("application")), is_on_disk);
+            let combination = Combination::of(&open(Some(&opener)).await?)?;
+            Survivor::combine(open(Some(&opener)).await?, Some(&address))
+                .await?
+                .carry_out()
+                .await
+                .map(|()| combination)
+        };
+        let combination = cluster.machine(1).start().run(combine).await.unwrap().unwrap();
+        assert_eq!((combination.groups.len(), &combination.losses[..]), (8, &[][..]), "{combination:?}");
+        let id = if combination.dir.ends_with("second") { 2 } else { 1 };
+        let recovered = cluster.machine(1).disk().copy(&combination.dir).unwrap();
+        cluster.machine(id).disk().put(Cluster::DIRECTORY.as_ref(), &recovered);
+        cluster.restart(id).await.unwrap();
+        for group in 1..=8 {
+            let read = cluster.client_of([id]).group(group).read(0, Consistency::Linearizable).await;
+            assert_eq!(read, Ok(Some(if ahead.contains(&group) { 100 } else { group })));
+        }
+    }
 }

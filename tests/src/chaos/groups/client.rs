@@ -39,7 +39,7 @@ pub enum Task {
         /// Its address.
         address: String,
     },
-    /// Plans the groups anew, and fails if the plan has a node that is no member.
+    /// Fails if the plan has a node that is no member.
     #[command(hide = true)]
     Rebalance {
         /// The address of a member.

@@ -102,7 +102,7 @@ impl Groups {
         shell::output(self.task(cluster, "check").args(arguments)).map(drop)
     }
 
-    /// Plans the groups on the present members. The nodes then move the replicas.
+    /// Fails unless the groups are planned on the present members.
     pub(super) fn rebalance(&self, cluster: &Cluster) -> Result<(), String> {
         let members = cluster.members();
         let member = members.first().ok_or("there is no member")?;

@@ -2,9 +2,9 @@
 //! countries.
 
 use bytes::Bytes;
-use csv::{ReaderBuilder, StringRecord};
+use openraft_ctl::input::records::{StringRecord, records};
 
-use super::text::{last_line, utf_8};
+use super::text::utf_8;
 use super::{Input, LineError, insert};
 
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
@@ -71,30 +71,11 @@ fn columns<'a>(names: impl Iterator<Item = &'a str> + Clone) -> Option<Columns> 
 }
 
 fn read(text: &str, separator: char) -> Result<Input, LineError> {
-    let mut reader = ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .delimiter(separator as u8)
-        .from_reader(text.as_bytes());
-    let (mut input, mut record) = (Input::default(), StringRecord::new());
+    let mut input = Input::default();
     let (mut known, mut spaces_noted): (Option<Columns>, _) = (None, false);
-    loop {
-        let start = reader.position().byte() as usize;
-        let more = reader.read_record(&mut record);
-        // The text of this record may begin with the line ending of the one before.
-        let written = text[start..reader.position().byte() as usize].trim_start_matches(['\r', '\n']);
-        let fail = |reason: String| {
-            let start = written.as_ptr() as usize - text.as_ptr() as usize;
-            LineError::new(last_line(&text.as_bytes()[..start]), reason)
-        };
-        if !more.map_err(|error| fail(error.to_string()))? {
-            return Ok(input);
-        }
-        check_quotes(written, &record, separator).map_err(fail)?;
-        // Spreadsheets write empty rows as bare separators.
-        if record.iter().all(str::is_empty) || (record.len() == 1 && record[0].trim().is_empty()) {
-            continue;
-        }
+    for record in records(text, separator) {
+        let (line, record) = record?;
+        let fail = |reason: String| LineError::new(line, reason);
         let columns = match (known, columns(record.iter())) {
             (None, Some(columns)) => {
                 known = Some(columns);
@@ -116,6 +97,7 @@ fn read(text: &str, separator: char) -> Result<Input, LineError> {
         }
         insert(&mut input.pairs, key.to_owned(), Bytes::copy_from_slice(value.as_bytes())).map_err(fail)?;
     }
+    Ok(input)
 }
 
 /// Says which columns are not imported.
@@ -144,28 +126,4 @@ fn pair(record: &StringRecord, columns: Columns) -> Result<(&str, &str), String>
         ));
     }
     Ok((key, value))
-}
-
-/// Refuses quotes that do not enclose a whole field: the parser would guess where the field ends.
-fn check_quotes(written: &str, record: &StringRecord, separator: char) -> Result<(), String> {
-    let mut rest = written;
-    for (i, field) in record.iter().enumerate() {
-        let after = if i == 0 { Some(rest) } else { rest.strip_prefix(separator) };
-        rest = after.and_then(|rest| after_field(rest, field)).ok_or(
-            "quotes must enclose a whole field, and a quote within them is written twice; one is missing or too many",
-        )?;
-    }
-    Ok(())
-}
-
-/// The text after `field`, if `written` begins with this field in the form of RFC 4180.
-fn after_field<'a>(written: &'a str, field: &str) -> Option<&'a str> {
-    let Some(mut rest) = written.strip_prefix('"') else {
-        // A quote within it, as in 5" pipe, is harmless.
-        return (!field.trim_start().starts_with('"')).then(|| written.strip_prefix(field))?;
-    };
-    for (i, part) in field.split('"').enumerate() {
-        rest = if i == 0 { rest } else { rest.strip_prefix("\"\"")? }.strip_prefix(part)?;
-    }
-    rest.strip_prefix('"')
 }

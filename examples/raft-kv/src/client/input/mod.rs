@@ -2,7 +2,6 @@
 //!
 //! # Layout
 //!
-//! - `text`: byte-order marks, UTF-16 and line ends; the same for all forms.
 //! - `recognise`: which form the input has, where --format does not say it.
 //! - `json`, `csv`, `dpkg`: one form each. `client::lines` has the form that `export` writes.
 
@@ -10,7 +9,6 @@ mod csv;
 mod dpkg;
 mod json;
 mod recognise;
-mod text;
 
 #[cfg(test)]
 mod tests;
@@ -18,26 +16,13 @@ mod tests;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub(crate) use openraft_ctl::input::LineError;
+use openraft_ctl::input::text;
 
 use crate::cli::InputFormat;
 use crate::limits::{self, LimitError};
 
 use super::lines;
-
-/// What is wrong with a line of the input.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {reason}")]
-pub(crate) struct LineError {
-    /// Counted from 1.
-    pub(crate) line: usize,
-    pub(crate) reason: String,
-}
-
-impl LineError {
-    pub(crate) fn new(line: usize, reason: impl Into<String>) -> Self {
-        Self { line, reason: reason.into() }
-    }
-}
 
 /// The pairs of an input. A key that occurs several times has its last value.
 pub(crate) type Pairs = BTreeMap<String, Bytes>;

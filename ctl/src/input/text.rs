@@ -8,7 +8,10 @@ const UTF_16_BE_MARK: &[u8] = &[0xfe, 0xff];
 const UTF_32_LE_MARK: &[u8] = &[0xff, 0xfe, 0, 0];
 
 /// Removes a byte-order mark, and converts UTF-16. Invalid UTF-8 stays, because values may be any bytes.
-pub(super) fn decode(mut input: Vec<u8>) -> Result<Vec<u8>, LineError> {
+///
+/// # Errors
+/// If the input is in UTF-32, in broken UTF-16, or in UTF-16 without a mark.
+pub fn decode(mut input: Vec<u8>) -> Result<Vec<u8>, LineError> {
     let mut text = if input.starts_with(UTF_8_MARK) {
         input.drain(..UTF_8_MARK.len());
         input
@@ -54,7 +57,10 @@ fn is_unmarked_utf_16(input: &[u8]) -> bool {
 }
 
 /// The whole input as a string, for formats that allow only UTF-8.
-pub(super) fn utf_8(text: &[u8]) -> Result<&str, LineError> {
+///
+/// # Errors
+/// The first line that is not UTF-8.
+pub fn utf_8(text: &[u8]) -> Result<&str, LineError> {
     std::str::from_utf8(text).map_err(|error| {
         let line = last_line(&text[..error.valid_up_to()]);
         LineError::new(line, "there are characters that are not UTF-8; save the file as UTF-8")
@@ -62,6 +68,6 @@ pub(super) fn utf_8(text: &[u8]) -> Result<&str, LineError> {
 }
 
 /// The number of the line, from 1, in which `text` ends.
-pub(super) fn last_line(text: &[u8]) -> usize {
+pub fn last_line(text: &[u8]) -> usize {
     1 + text.iter().filter(|byte| **byte == b'\n').count()
 }

@@ -1,0 +1,82 @@
+//! What a recovery does with the log of a replica that does not run. Stores and groups of this library share it.
+
+use openraft_engine::{LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, Vote};
+
+use crate::{
+    Entry, EntryPayload, EntryRange, LogIdOf, LogState, RaftLogStorage, RaftTypeConfig, ReplicaOf,
+    SnapshotMetaOf, StorageError, StoredMembershipOf, flushed,
+};
+
+/// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the
+/// installation of the snapshot and the purge that follows it. The terms do not show this: the log may end
+/// with entries of a later leader (paper, figure 8).
+fn replacing<C: RaftTypeConfig>(
+    state: &LogState<C>,
+    covered: Option<LogId<C::NodeId>>,
+) -> Option<LogId<C::NodeId>> {
+    let log = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
+    covered.filter(|covered| covered.index >= state.purged.next_index() && !log.holds(covered))
+}
+
+/// The last entry of a replica whose snapshot ends with `covered`.
+pub fn last_entry<C: RaftTypeConfig>(state: &LogState<C>, covered: Option<LogIdOf<C>>) -> Option<LogIdOf<C>> {
+    replacing(state, covered).or(state.last_log_id)
+}
+
+/// The last membership, whether it is committed or not. It is in the log, or in the snapshot if it was purged.
+pub fn last_membership<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    state: &LogState<C>,
+    snapshot: Option<SnapshotMetaOf<C>>,
+) -> StoredMembershipOf<C> {
+    let is_replaced = snapshot.as_ref().and_then(|meta| replacing(state, meta.last_log_id)).is_some();
+    // A program that keeps its own snapshots has none here, and the log remembers the last membership that it has
+    // purged.
+    let logged = state.memberships.last().cloned().or_else(|| log.last_membership()).filter(|_| !is_replaced);
+    logged
+        .into_iter()
+        .chain(snapshot.map(|meta| meta.membership))
+        .max_by_key(|stored| stored.log_id)
+        .unwrap_or_default()
+}
+
+/// Ends `log` with a membership of `me` alone, which has a new store id. All entries before it count as committed
+/// from then on. This may be repeated.
+///
+/// # Errors
+/// If the log cannot be read or written.
+pub async fn leave_others<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    snapshot: Option<SnapshotMetaOf<C>>,
+    me: ReplicaOf<C>,
+    node: C::Node,
+) -> Result<(), StorageError> {
+    let (state, covered) = (log.log_state().await?, snapshot.as_ref().and_then(|meta| meta.last_log_id));
+    let old = last_membership(log, &state, snapshot).membership;
+    if old.knows(&me) {
+        return Ok(());
+    }
+    let (replaced, last) = (replacing(&state, covered), last_entry(&state, covered));
+    if let Some(covered) = replaced {
+        // What the snapshot does not cover of this log was never committed.
+        if state.purged.next_index() < state.last_log_id.next_index() {
+            flushed(|io| log.truncate(state.purged.next_index(), io)).await?;
+        }
+        flushed(|io| log.purge(covered, io)).await?;
+    }
+    let term = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term)) + 1;
+    let leader_id = LeaderId { term, node_id: me.node_id };
+    let log_id = LogId { leader_id, index: last.next_index() };
+    let member = Member { store_id: me.store_id, admitted: log_id, node, promote: false };
+    let alone = [me.node_id];
+    let membership = Membership::try_new(vec![alone.into()], [(me.node_id, member)].into(), alone.into())
+        .expect("one node that votes is a membership")
+        .with_settings_of(&old);
+    let entry = Entry::new(log_id, EntryPayload::Membership(Box::new(membership)));
+    // The hint counts only once the log holds its entry, and is durable with it.
+    log.save_committed(log_id);
+    let voted = flushed(|io| log.save_vote(Vote::new_committed(term, me.node_id).into(), io));
+    let appended = flushed(|io| log.append(EntryRange::from_entries(vec![entry]), io));
+    voted.await?;
+    appended.await
+}

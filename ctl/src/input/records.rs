@@ -1,0 +1,65 @@
+//! Reads the records of CSV (RFC 4180), with any separator.
+
+use csv::ReaderBuilder;
+pub use csv::StringRecord;
+
+use super::LineError;
+use super::text::last_line;
+
+/// The records in `text` that are not empty, each with the number of its first line. `separator` is ASCII. A record
+/// whose quotes do not enclose whole fields is an error.
+pub fn records(
+    text: &str,
+    separator: char,
+) -> impl Iterator<Item = Result<(usize, StringRecord), LineError>> {
+    let mut reader = ReaderBuilder::new()
+        .has_headers(false)
+        .flexible(true)
+        .delimiter(separator as u8)
+        .from_reader(text.as_bytes());
+    let (mut line, mut counted) = (1, 0);
+    let all = std::iter::from_fn(move || {
+        let (start, mut record) = (reader.position().byte() as usize, StringRecord::new());
+        let more = reader.read_record(&mut record);
+        let end = reader.position().byte() as usize;
+        // The text of this record may begin with the line ending of the one before.
+        let written = text[start..end].trim_start_matches(['\r', '\n']);
+        line += last_line(&text.as_bytes()[counted..end - written.len()]) - 1;
+        counted = end - written.len();
+        let checked = match more {
+            Ok(false) => return None,
+            Ok(true) => check_quotes(written, &record, separator),
+            Err(error) => Err(error.to_string()),
+        };
+        Some(checked.map(|()| (line, record)).map_err(|reason| LineError::new(line, reason)))
+    });
+    // Spreadsheets write empty rows as bare separators.
+    let is_empty = |record: &StringRecord| {
+        record.iter().all(str::is_empty) || (record.len() == 1 && record[0].trim().is_empty())
+    };
+    all.filter(move |record| !record.as_ref().is_ok_and(|(_, record)| is_empty(record)))
+}
+
+/// Refuses quotes that do not enclose a whole field: the parser would guess where the field ends.
+fn check_quotes(written: &str, record: &StringRecord, separator: char) -> Result<(), String> {
+    let mut rest = written;
+    for (i, field) in record.iter().enumerate() {
+        let after = if i == 0 { Some(rest) } else { rest.strip_prefix(separator) };
+        rest = after.and_then(|rest| after_field(rest, field)).ok_or(
+            "quotes must enclose a whole field, and a quote within them is written twice; one is missing or too many",
+        )?;
+    }
+    Ok(())
+}
+
+/// The text after `field`, if `written` begins with this field in the form of RFC 4180.
+fn after_field<'a>(written: &'a str, field: &str) -> Option<&'a str> {
+    let Some(mut rest) = written.strip_prefix('"') else {
+        // A quote within it, as in 5" pipe, is harmless.
+        return (!field.trim_start().starts_with('"')).then(|| written.strip_prefix(field))?;
+    };
+    for (i, part) in field.split('"').enumerate() {
+        rest = if i == 0 { rest } else { rest.strip_prefix("\"\"")? }.strip_prefix(part)?;
+    }
+    rest.strip_prefix('"')
+}

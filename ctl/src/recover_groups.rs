@@ -1,0 +1,160 @@
+//! `recover-groups`: shows the groups of a plan that have lost their majority, and recovers them.
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use openraft_client::api::RECOVER_GROUPS_PATH;
+use openraft_node::{LostGroup, LostState};
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::{OutputOptions, say};
+use crate::status::fitted;
+
+pub(crate) const NAME: &str = "recover-groups";
+const ABOUT: &str = "Recover groups that have lost their majority for good";
+const DETAILS: &str = "\
+    For a cluster with a plan of groups, whose group 0 has a majority. First switch the lost nodes off, and remove them with \
+    `member remove`. Each group goes on from the best replica that is left. The other groups serve meanwhile.\n\n\
+    Without --accept-loss, it says what would be lost, and changes nothing.";
+
+/// How many groups one request names.
+const IN_A_REQUEST: usize = 500;
+/// The pause before the cluster is asked again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The command ends if no further group is recovered for this time.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Args, Debug)]
+pub(crate) struct RecoverGroupsOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The groups. By default, all that have no majority.
+    #[arg(value_name = "GROUP")]
+    groups: Vec<u64>,
+    /// Recover them. Acknowledged writes that only the lost nodes had are gone.
+    #[arg(long)]
+    accept_loss: bool,
+    /// With --accept-loss: let a group of which nothing is left begin empty.
+    #[arg(long, requires = "accept_loss")]
+    empty: bool,
+}
+
+pub(crate) fn command() -> clap::Command {
+    RecoverGroupsOptions::augment_args(clap::Command::new(NAME))
+        .about(ABOUT)
+        .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
+}
+
+pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {
+    let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty } = options;
+    let client = cluster.client()?;
+    let found = ask(&client, Method::GET, &groups, "").await?;
+    for group in &found {
+        output.show(group, fitted(describe(group)))?;
+    }
+    let in_words = |text: &str| if output.json { Ok(()) } else { say(fitted(format!("{text}\n"))) };
+    let lost = numbers(&found, |state| state != LostState::HasMajority);
+    if lost.is_empty() {
+        return in_words("No group needs a recovery. Nothing was changed.");
+    }
+    if !accept_loss {
+        let is_empty = found.iter().any(|group| group.state == LostState::NothingLeft);
+        let empty =
+            if is_empty { " With --empty too, those of which nothing is left begin empty." } else { "" };
+        return in_words(&format!(
+            "Nothing was changed. --accept-loss recovers the groups that are not refused.{empty}"
+        ));
+    }
+    // Only what was shown as possible is ordered, and no group that was shown with a survivor may be empty.
+    let goes_on = |state| {
+        matches!(state, LostState::Recoverable | LostState::UnderWay)
+            || (empty && state == LostState::NothingLeft)
+    };
+    let recoverable = numbers(&found, |state| state == LostState::Recoverable);
+    let (ordered, mut left) =
+        (numbers(&found, |state| goes_on(state) && state != LostState::Recoverable), found);
+    left.retain(|group| lost.contains(&group.group) && !goes_on(group.state));
+    let mut under_way = Vec::new();
+    for (groups, empty) in
+        [(ordered, empty), (recoverable, false)].iter().filter(|(groups, _)| !groups.is_empty())
+    {
+        under_way
+            .extend(ask(&client, Method::POST, groups, &format!("&accept_loss=true&empty={empty}")).await?);
+    }
+    left.extend(follow(&client, under_way).await?);
+    let done = lost.len() - left.len();
+    match left.first() {
+        None => {
+            in_words(&format!("ok, recovered groups: {done}. The plan gives them their other replicas now"))
+        }
+        Some(first) => Err(Failure::error(format!(
+            "{done} of {} groups are recovered, and {} not; {}",
+            lost.len(),
+            left.len(),
+            describe(first).trim_end()
+        ))),
+    }
+}
+
+/// Waits while groups are being recovered. Returns those that have no majority in the end.
+async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
+    let (mut left, mut since) = (usize::MAX, Instant::now());
+    loop {
+        groups.retain(|group| group.state != LostState::HasMajority);
+        let Some(waiting) = groups.iter().find(|group| group.state == LostState::UnderWay) else {
+            return Ok(groups);
+        };
+        if groups.len() < left {
+            (left, since) = (groups.len(), Instant::now());
+            eprintln!("groups left: {left}");
+        } else if since.elapsed() >= STALLED_AFTER {
+            let waiting = describe(waiting);
+            return Err(Failure::OutcomeUnknown(format!(
+                "the nodes go on by themselves; {}",
+                waiting.trim_end()
+            )));
+        }
+        sleep(PAUSE).await;
+        let asked = ask(client, Method::GET, &numbers(&groups, |_| true), "").await;
+        groups = asked.map_err(|failure| {
+            Failure::OutcomeUnknown(format!(
+                "the recovery has begun, and its progress is not known: {failure}"
+            ))
+        })?;
+    }
+}
+
+/// Without `groups`, this asks for all that have no majority.
+async fn ask(
+    client: &Client,
+    method: Method,
+    groups: &[u64],
+    flags: &str,
+) -> Result<Vec<LostGroup>, Failure> {
+    let list = |some: &[u64]| some.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    let queries = groups.chunks(IN_A_REQUEST).map(|some| format!("?groups={}{flags}", list(some)));
+    let mut found = Vec::new();
+    for query in queries.chain(groups.is_empty().then(String::new)) {
+        let answered =
+            client.call_anyone(&Call::new(method.clone(), format!("{RECOVER_GROUPS_PATH}{query}"))).await;
+        let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
+        found.extend(answered.json::<Vec<LostGroup>>("the node has answered")?);
+    }
+    Ok(found)
+}
+
+fn numbers(groups: &[LostGroup], fits: impl Fn(LostState) -> bool) -> Vec<u64> {
+    groups.iter().filter(|group| fits(group.state)).map(|group| group.group).collect()
+}
+
+fn describe(LostGroup { group, state, detail, .. }: &LostGroup) -> String {
+    let refused = if *state == LostState::Refused { " is refused" } else { "" };
+    format!("group {group}{refused}: {detail}\n")
+}

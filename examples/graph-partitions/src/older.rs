@@ -1,0 +1,64 @@
+//! Requests in a graph of release 0.2.0, until the library has adopted its partitions. Nodes of that release pass
+//! nothing on and know no `Client`, so the nodes ask each other on a route of their own.
+
+use std::time::{Duration, Instant};
+
+use openraft_node::Consistency;
+use openraft_node::api::Effect;
+
+use crate::database::{Database, PATIENCE};
+use crate::http::Failed;
+use crate::plan::Stage;
+use crate::state::{Answer, Command, Request};
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Database {
+    /// Sends a request to the partition, on this node if it has a replica, or else on the planned ones in turn. Tries
+    /// again until this succeeds or takes too long, but only while that is safe.
+    pub(crate) async fn request_as_planned(
+        &self,
+        partition: u64,
+        request: &Request,
+    ) -> Result<Answer, Failed> {
+        let end = Instant::now() + PATIENCE;
+        for attempt in 0.. {
+            let place =
+                self.node.peek(|state| state.plan.partitions.get(&partition).cloned()).unwrap_or_default();
+            let members = self.node.status().members;
+            let holders: Vec<_> = members.iter().filter(|member| place.nodes.contains(&member.id)).collect();
+            let answered = if place.stage != Stage::Complete || holders.is_empty() {
+                Err(Failed::new("it is not on all planned nodes yet", Effect::NotTaken))
+            } else if self.node.group(partition).is_some() {
+                self.answer(partition, request.clone()).await
+            } else {
+                let holder = &holders[attempt % holders.len()].address;
+                self.peers.post(holder, &format!("/graph/v1/partitions/{partition}"), request).await
+            };
+            match answered {
+                Err(failed) if failed.may_take_effect && !request.is_repeatable() => return Err(failed),
+                Err(failed) if Instant::now() > end => return Err(failed),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+                Ok(answer) => return Ok(answer),
+            }
+        }
+        unreachable!("the time is over before the attempts are")
+    }
+
+    /// Carries out a request on this node's replica of the partition.
+    pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, Failed> {
+        let missing = || {
+            Failed::new(format!("this node has no replica of the partition {partition}"), Effect::NotTaken)
+        };
+        let group = self.node.groups().get(partition).ok_or_else(missing)?;
+        match request {
+            Request::Change(changes) => {
+                Ok(group.write(Command::Graph(changes)).await.map(|()| Answer::Changed)?)
+            }
+            Request::Ask { query, stale } => {
+                let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
+                group.read(query, consistency).await.map_err(|error| Failed::new(error, Effect::NotTaken))
+            }
+        }
+    }
+}

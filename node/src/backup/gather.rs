@@ -1,0 +1,218 @@
+//! The backup of a cluster: finds its groups, and takes each from a node that has it, one after the other.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use http_body_util::BodyExt;
+use openraft_adapters::StorageError;
+use openraft_client::Consistency;
+use openraft_client::api::{BACKUP_PATH, ErrorBody, GROUP_HEADER};
+use openraft_engine::ClusterId;
+use parking_lot::Mutex;
+
+use super::BackupError;
+use super::bundle::{self, EMPTY_LINE, Pieces};
+use crate::host::replica::Replica;
+use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup};
+use crate::members::sets::named;
+
+/// How long a group may be without a node that gives its backup. An election or a move takes less.
+const MISSING_FOR: Duration = Duration::from_secs(10);
+/// The pause before the members are asked again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// How often a client that waits for the next group gets a sign of life.
+const SIGN_EVERY: Duration = Duration::from_millis(500);
+/// The largest error that is read from another node.
+const MAX_ERROR_BYTES: usize = 16 << 10;
+
+/// The nodes that have not given a group of this backup. They are asked last, because they may hang.
+type FailedNodes = Arc<Mutex<BTreeSet<u64>>>;
+
+/// Where a group can be had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Source {
+    group_id: ClusterId,
+    /// Ids and addresses, the best first.
+    nodes: Vec<(u64, String)>,
+}
+
+impl Census {
+    /// The source of each group, or why a backup would not have all.
+    pub(crate) fn sources(&self, consistency: Consistency) -> Result<BTreeMap<u64, Source>, String> {
+        let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
+        let numbers: BTreeSet<u64> =
+            groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
+        let twins = groups.array_windows().filter(|[one, other]| one.number == other.number);
+        if let Some([twin, _]) = twins.into_iter().next() {
+            return Err(format!(
+                "there are two groups with the number {}: destroy one of them first",
+                twin.number
+            ));
+        }
+        let source = |group: &FoundGroup<'_>| Some((group.number, self.source(group, is_stale)?));
+        let sources: BTreeMap<u64, Source> = groups.iter().filter_map(source).collect();
+        let missing: BTreeSet<u64> = numbers.iter().copied().filter(|it| !sources.contains_key(it)).collect();
+        if !missing.is_empty() {
+            let lacking = if is_stale { "a replica" } else { "a leader, and a replica" };
+            return Err(format!(
+                "a backup would lack {}, without {lacking} on a node that answers and runs release 0.3.0 or later. `raftctl \
+                 health --cluster` shows more",
+                named("group", &missing)
+            ));
+        }
+        let silent = self.silent();
+        if !is_stale && !silent.is_empty() && numbers.iter().any(|group| !self.planned.contains_key(group)) {
+            return Err(format!(
+                "the program creates groups itself, and one that is only on {} would be missing from a backup. Start what \
+                 does not answer, or remove it, or take a stale backup",
+                named("node", &silent)
+            ));
+        }
+        Ok(sources)
+    }
+
+    fn source(&self, group: &FoundGroup<'_>, is_stale: bool) -> Option<Source> {
+        let gives = |id: &u64| group.replicas[id].takes_part() && !self.answers[id].of_an_earlier_release;
+        let mut ids: Vec<u64> = group.replicas.keys().copied().filter(gives).collect();
+        ids.sort_by_key(|id| std::cmp::Reverse(group.replicas[id].info.applied_index));
+        let nodes =
+            ids.into_iter().map(|id| (id, self.members.get(&id).map(|it| it.1.clone()).unwrap_or_default()));
+        let source = Source { group_id: group.id?, nodes: nodes.collect() };
+        (!source.nodes.is_empty() && (is_stale || group.leader().is_some())).then_some(source)
+    }
+}
+
+impl Replica {
+    /// See [`RaftNode::backup`](crate::RaftNode::backup).
+    pub(crate) fn backup(&self, consistency: Consistency) -> BoxFuture<'_, Result<Pieces, BackupError>> {
+        Box::pin(async move {
+            // This comes first, so that the census knows the members and the plan.
+            let confirmed = self.confirmed(consistency).await?;
+            let sources = self.until_there(|census| census.sources(consistency)).await;
+            let sources = sources.map_err(|reason| BackupError::HasGroups { reason })?;
+            let own = self.backup_up_to(confirmed).await?;
+            if sources.is_empty() {
+                return Ok(own);
+            }
+            let (node, parts) = (self.borrowed(), 1 + sources.len());
+            let failed = FailedNodes::default();
+            let others = stream::iter(sources)
+                .flat_map(move |(group, source)| {
+                    node.borrowed().part(group, source, consistency, failed.clone())
+                })
+                .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
+            Ok(bundle::encoded(parts, own.chain(others).boxed()))
+        })
+    }
+
+    /// Asks the members until `look` accepts their answers, for as long as a group may be missing.
+    async fn until_there<T>(&self, look: impl Fn(&Census) -> Result<T, String>) -> Result<T, String> {
+        let end = self.host.env.now() + MISSING_FOR;
+        loop {
+            match look(&self.census(None, CENSUS_WITHIN).await) {
+                Err(_) if self.host.env.now() < end => self.host.env.sleep(PAUSE).await,
+                found => return found,
+            }
+        }
+    }
+
+    /// The part of a bundle for `group`, and the empty lines before it.
+    fn part(self, group: u64, source: Source, consistency: Consistency, nodes: FailedNodes) -> Pieces {
+        let env = self.host.env.clone();
+        let opening = async move { self.open_anywhere(group, source, consistency, &nodes).await }.boxed();
+        let waiting = stream::unfold(Some(opening), move |opening| {
+            let env = env.clone();
+            async move {
+                let mut opening = opening?;
+                let one = |piece| stream::iter([piece]).boxed();
+                Some(match env.timeout(SIGN_EVERY, &mut opening).await {
+                    Ok(Ok(pieces)) => (pieces, None),
+                    Ok(Err(reason)) => (one(Err(failed(group, reason))), None),
+                    Err(_) => (one(Ok(EMPTY_LINE)), Some(opening)),
+                })
+            }
+        });
+        waiting.flatten().boxed()
+    }
+
+    /// The group may have moved since `source` was found.
+    async fn open_anywhere(
+        &self,
+        group: u64,
+        source: Source,
+        consistency: Consistency,
+        failed: &FailedNodes,
+    ) -> Result<Pieces, String> {
+        let (env, Source { group_id, mut nodes }) = (&self.host.env, source);
+        nodes.sort_by_key(|(id, _)| failed.lock().contains(id));
+        let (mut nodes, mut end, mut reason) = (VecDeque::from(nodes), None, String::new());
+        loop {
+            while let Some((id, address)) = nodes.pop_front() {
+                let opened = match id == self.raft.replica().node_id {
+                    true => {
+                        self.backup_of_group(group, group_id, consistency).await.map_err(|it| it.to_string())
+                    }
+                    false => self.open_at(&address, group, group_id, consistency).await,
+                };
+                match opened {
+                    Ok(pieces) => return Ok(pieces),
+                    Err(cause) => reason = format!("node {id}: {cause}"),
+                }
+                failed.lock().insert(id);
+            }
+            if env.now() >= *end.get_or_insert(env.now() + MISSING_FOR) {
+                return Err(reason);
+            }
+            env.sleep(PAUSE).await;
+            let census = self.census(None, CENSUS_WITHIN).await;
+            let found = census.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
+            nodes.extend(
+                found.and_then(|found| census.source(&found, true)).into_iter().flat_map(|it| it.nodes),
+            );
+        }
+    }
+
+    /// The backup of this node's replica of the group with this number and id.
+    pub(crate) async fn backup_of_group(
+        &self,
+        group: u64,
+        group_id: ClusterId,
+        consistency: Consistency,
+    ) -> Result<Pieces, BackupError> {
+        let replica = Replica::of_group(&self.host, group).filter(|it| it.cluster_id() == Some(group_id));
+        let reason = format!("no replica of the group {group} serves here");
+        let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
+        replica.backup_up_to(replica.confirmed(consistency).await?).await
+    }
+
+    async fn open_at(
+        &self,
+        address: &str,
+        group: u64,
+        group_id: ClusterId,
+        consistency: Consistency,
+    ) -> Result<Pieces, String> {
+        let stale = consistency == Consistency::Stale;
+        let path = format!("{BACKUP_PATH}?group={group}&group_id={group_id}&stale={stale}");
+        let (head, body) =
+            self.host.forwarder.download(address, path).await.map_err(|it| it.to_string())?.into_parts();
+        if head.status.is_success() && head.headers.get(GROUP_HEADER) == Some(&group.into()) {
+            let address = address.to_owned();
+            let broken = move |error| failed(group, format!("{address} has stopped sending: {error}"));
+            return Ok(body.into_data_stream().map_err(broken).boxed());
+        }
+        let body = http_body_util::Limited::new(body, MAX_ERROR_BYTES).collect().await;
+        let error = body.ok().and_then(|body| ErrorBody::of(&body.to_bytes()));
+        Err(error.map_or_else(
+            || format!("it has answered {} without a backup", head.status),
+            |error| error.message,
+        ))
+    }
+}
+
+fn failed(group: u64, reason: String) -> StorageError {
+    StorageError::message(format!("taking the backup of the group {group}"), reason)
+}

@@ -1,0 +1,63 @@
+//! The verdict on the cluster in the metrics of a node. It needs the answers of all members, and a member that hangs
+//! must not delay the metrics. So a request begins a census, and shows the last one that has ended.
+
+use std::time::Duration;
+
+use openraft_engine::Timestamp;
+use tokio::sync::watch;
+
+use crate::host::Phase;
+use crate::host::replica::Replica;
+use crate::members::census::CENSUS_WITHIN;
+use crate::members::census::health::GroupsHealth;
+
+/// A verdict of this age is shown without a new census.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+/// How long the route waits for a new one.
+#[cfg(feature = "routes")]
+const AWAITED_FOR: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub(crate) struct LastVerdict {
+    /// With the time at which its census has ended.
+    found: Option<(Timestamp, GroupsHealth)>,
+    is_asked: bool,
+}
+
+pub(crate) type Verdicts = watch::Sender<LastVerdict>;
+
+impl Replica {
+    /// The last verdict and its age. Begins a census if that is old. `None` on a node that knows of no groups.
+    pub(super) fn last_verdict(&self) -> Option<(Duration, GroupsHealth)> {
+        let (host, now) = (&self.host, self.host.env.now());
+        if !self.has_plan() && host.group_statuses().is_empty() {
+            return None;
+        }
+        let begins = host.verdicts.send_if_modified(|last| {
+            let is_fresh = last.found.as_ref().is_some_and(|(at, _)| now.since(*at) < FRESH_FOR);
+            !is_fresh && !std::mem::replace(&mut last.is_asked, true)
+        });
+        if begins {
+            let (node, closing) = (self.borrowed(), host.reached(Phase::Closing));
+            host.env.spawn("verdict", async move {
+                let found = tokio::select! {
+                    biased;
+                    () = closing => None,
+                    health = node.groups_health(CENSUS_WITHIN) => Some((node.host.env.now(), health)),
+                };
+                node.host.verdicts.send_replace(LastVerdict { found, is_asked: false });
+            });
+        }
+        host.verdicts.borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
+    }
+
+    /// Gives a new census a short time to end.
+    #[cfg(feature = "routes")]
+    pub(crate) async fn refresh_verdict(&self) {
+        self.last_verdict();
+        let mut last = self.host.verdicts.subscribe();
+        let ended = async { drop(last.wait_for(|last| !last.is_asked).await) };
+        // After that time, the metrics show the one before.
+        let _ = self.host.env.timeout(AWAITED_FOR, ended).await;
+    }
+}

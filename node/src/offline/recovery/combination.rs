@@ -1,0 +1,233 @@
+//! A recovery from several directories: one becomes the node, and gets each group from the directory that has most of
+//! it. This only computes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use openraft_engine::{ClusterId, LogId};
+use serde::Serialize;
+
+use super::comparison::{Choice, Comparison};
+use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::{RecoveryError, Survivor};
+use crate::members::sets::named;
+use crate::observe::report::MemberStatus;
+use crate::offline::examination::Examination;
+use crate::offline::examination::group::GroupExamination;
+use crate::parts::GROUP;
+use crate::plan::generation;
+
+/// What [`Survivor::combine`] would keep and lose.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Combination {
+    /// The directory that becomes the node. It has most of the group 0. The others are only read.
+    pub dir: PathBuf,
+    /// The directory from which each other group is taken.
+    pub groups: BTreeMap<u64, PathBuf>,
+    /// What a directory has, and the new cluster would lack.
+    pub losses: Vec<String>,
+    /// What else it may lack.
+    pub cautions: Vec<String>,
+    /// The index of `dir`.
+    #[serde(skip)]
+    pub(super) target: usize,
+    #[serde(skip)]
+    pub(super) taken: BTreeMap<u64, Taken>,
+}
+
+/// A group that comes from another directory. Sources are indexes into the other directories, and the
+/// one behind them is the target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Taken {
+    pub(super) source: usize,
+    pub(super) group_id: Option<ClusterId>,
+    /// The source of the snapshot, and its last entry.
+    pub(super) snapshot: Option<(usize, LogId<u64>)>,
+    pub(super) kept: KeptState,
+}
+
+fn id_of(group: &GroupExamination) -> Option<ClusterId> {
+    u128::from_str_radix(group.group_id.as_ref()?, 16).ok().map(ClusterId)
+}
+
+fn refused(reason: String) -> RecoveryError {
+    RecoveryError::NotCombined { reason }
+}
+
+impl Combination {
+    /// Chooses the best replica of each group. It changes nothing.
+    ///
+    /// # Errors
+    /// If the directories cannot be compared, or none has the group 0.
+    pub fn of(survivors: &[Survivor]) -> Result<Self, RecoveryError> {
+        if let Some(target) = survivors.iter().position(|survivor| survivor.unfinished) {
+            // It has taken all groups before it has begun the new cluster.
+            let (dir, own) = (survivors[target].dir.clone(), &survivors[target].examination.groups);
+            let own = own.iter().filter(|found| found.group != GROUP && !found.has_ended);
+            let groups = own.map(|found| (found.group, dir.clone())).collect();
+            return Ok(Self {
+                dir,
+                groups,
+                losses: Vec::new(),
+                cautions: vec![
+                    "this finishes a recovery that was begun, and loses what that one has named".to_owned(),
+                ],
+                target,
+                taken: BTreeMap::new(),
+            });
+        }
+        let found: Vec<_> = survivors.iter().map(|survivor| &survivor.examination).collect();
+        Self::of_examined(&found).map_err(|error| {
+            match (error, survivors.iter().find(|one| one.needs_no_recovery())) {
+                (RecoveryError::NotCombined { reason }, Some(done)) => refused(format!(
+                    "{reason}. If an earlier call has recovered {}, start that node",
+                    done.dir.display()
+                )),
+                (error, _) => error,
+            }
+        })
+    }
+
+    pub(super) fn of_examined(found: &[&Examination]) -> Result<Self, RecoveryError> {
+        if let Some(reason) = Comparison::of_examined(found).incomparable {
+            return Err(refused(reason));
+        }
+        let without = |at: usize| [&found[..at], &found[at + 1..]].concat();
+        let plans = (0..found.len()).map(|at| (at, RecoveryPlan::of(found[at], &without(at))));
+        let best = plans.filter(|(_, plan)| plan.obstacle().is_none());
+        let best = best.max_by_key(|(at, plan)| (plan.last_kept(GROUP), Reverse(*at)));
+        let (target, own_plan) =
+            best.ok_or_else(|| refused("none has a group 0 that can be used".to_owned()))?;
+        let (own, others) = (found[target], without(target));
+        let sources = [&others[..], &[own]].concat();
+        let plans: Vec<_> = others.iter().map(|source| RecoveryPlan::of(source, &sources)).collect();
+        let (groups, losses, cautions, taken) = Default::default();
+        let mut combination = Self { dir: own.dir.clone(), groups, losses, cautions, target, taken };
+        let (mut choice, mut doubtful, mut outdated) =
+            (Choice::of(own, &own_plan), BTreeSet::new(), BTreeSet::new());
+        // A recovery of a group removes the lost nodes first. Their directories may hold that group under its old id.
+        let members: Vec<&Examination> =
+            found.iter().copied().filter(|one| one.id == own.id || own.has_member(one)).collect();
+        for group in found.iter().flat_map(|one| &one.groups).map(|it| it.group).collect::<BTreeSet<_>>() {
+            let has_ended =
+                |id: &Option<String>| found.iter().any(|one| one.destroyed.get(&group) == Some(id));
+            let rank = |one: &Examination, plan: &RecoveryPlan| {
+                let replica = one.group(group).filter(|replica| !has_ended(&replica.group_id))?;
+                Some((id_of(replica).map_or(0, generation), plan.last_kept(group)?))
+            };
+            let others =
+                (0..plans.len()).filter_map(|at| Some((rank(sources[at], &plans[at])?, Reverse(at))));
+            let is_better = |(theirs, _): &(_, _)| group != GROUP && Some(*theirs) > rank(own, &own_plan);
+            let (from, plan) = match others.max().filter(is_better) {
+                Some((_, Reverse(at))) => {
+                    combination.taken.insert(group, Taken::of(group, at, &sources, &plans[at])?);
+                    (sources[at], &plans[at])
+                }
+                None => (own, &own_plan),
+            };
+            let (replica, kept) = (from.group(group), plan.last_kept(group));
+            let counts = |one: &&&Examination| {
+                let generation_of = |it: &GroupExamination| id_of(it).map_or(0, generation);
+                // The plan has given an earlier generation up.
+                one.group(group).is_some_and(|it| {
+                    !has_ended(&it.group_id) && Some(generation_of(it)) >= replica.map(generation_of)
+                })
+            };
+            found.iter().filter(counts).for_each(|other| choice.compare(group, replica, kept, other));
+            if let Some(replica) = replica.filter(|_| kept.is_some()) {
+                combination.groups.extend((group != GROUP).then(|| (group, from.dir.clone())));
+                doubtful.extend((!has_majority(replica, &members)).then_some(group));
+                let has_it = |one: &&Examination| {
+                    one.group(group).is_some_and(|it| it.is_of_same_group(replica) && !it.has_ended)
+                };
+                outdated.extend((!members.iter().any(has_it)).then_some(group));
+            }
+        }
+        combination.losses = choice.losses;
+        let missing = missing(&combination.groups);
+        let cautions = [
+            (
+                outdated,
+                "only nodes that the cluster does not know as members have {}, perhaps from long ago: all later writes are lost",
+            ),
+            (
+                doubtful,
+                "the directories are no majority of {}: acknowledged writes that only the lost nodes had are gone",
+            ),
+            (missing, "no directory has {}"),
+        ];
+        let cautions = cautions.into_iter().filter(|(groups, _)| !groups.is_empty());
+        combination
+            .cautions
+            .extend(cautions.map(|(groups, words)| words.replace("{}", &named("group", &groups))));
+        let last = combination.groups.keys().last().copied().unwrap_or(GROUP);
+        combination.cautions.push(format!(
+            "a group that is not named here is lost, also one with a greater number than {last}"
+        ));
+        Ok(combination)
+    }
+}
+
+/// The gaps in the numbers of the groups, if these seem to be all from 1 on, as those of a plan are.
+fn missing(groups: &BTreeMap<u64, PathBuf>) -> BTreeSet<u64> {
+    let last = groups.keys().last().copied().filter(|last| *last <= 4 * groups.len() as u64).unwrap_or(GROUP);
+    (1..last).filter(|group| !groups.contains_key(group)).collect()
+}
+
+/// Whether a majority of the voters that `replica` knows have sound replicas in `found`.
+fn has_majority(replica: &GroupExamination, found: &[&Examination]) -> bool {
+    let is_left = |voter: &&MemberStatus| {
+        let is_sound = |theirs: &GroupExamination| {
+            let has_the_store = theirs.members.iter().any(|member| member.store_id == voter.store_id);
+            theirs.is_of_same_group(replica) && has_the_store && !theirs.has_ended && theirs.damage.is_empty()
+        };
+        found.iter().any(|one| {
+            one.id == voter.id && one.damage.is_empty() && one.group(replica.group).is_some_and(is_sound)
+        })
+    };
+    let voters = replica.members.iter().filter(|member| member.voter);
+    2 * voters.clone().filter(is_left).count() > voters.count()
+}
+
+impl Taken {
+    /// Whether something is read from this source.
+    pub(super) fn uses(&self, source: usize) -> bool {
+        self.snapshot.is_some_and(|(from, _)| from == source)
+            || self.kept.fills.iter().any(|(_, from)| *from == source)
+    }
+
+    /// `plan` is that of `sources[source]`, and keeps the group.
+    fn of(
+        group: u64,
+        source: usize,
+        sources: &[&Examination],
+        plan: &RecoveryPlan,
+    ) -> Result<Self, RecoveryError> {
+        let (Some(GroupPlan::Kept(kept)), Some(replica)) =
+            (plan.groups.get(&group), sources[source].group(group))
+        else {
+            unreachable!("the group {group} was chosen because its plan keeps it");
+        };
+        let dir = sources[source].dir.display();
+        if replica.has_own_snapshot {
+            return Err(refused(format!(
+                "the program keeps the snapshot of the group {group} outside {dir}"
+            )));
+        }
+        if replica.state.as_ref().is_some_and(|state| !state.examined) {
+            return Err(refused(format!(
+                "{dir} has the group {group} in a state on disk, which only the application can copy: use `recover` of its own \
+                 command line"
+            )));
+        }
+        let from = match kept.snapshot {
+            SnapshotStep::Keep => Some(source),
+            SnapshotStep::TakeFrom(other) => Some(other),
+            SnapshotStep::Remove => None,
+        };
+        let snapshot = from.and_then(|from| Some((from, sources[from].group(group)?.snapshot?)));
+        Ok(Self { source, group_id: id_of(replica), snapshot, kept: kept.clone() })
+    }
+}

@@ -1,0 +1,161 @@
+//! Begins the plan. The entry with the layout does that: rows that come before it move nothing.
+
+use std::collections::BTreeSet;
+
+use openraft_adapters::{PlanEdit, PlanTable};
+use openraft_client::{Consistency, SlotMap, WriteError};
+use openraft_engine::{ClusterId, ClusterVersion};
+
+use super::pace::pause_of_a_round;
+use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
+use super::view::submit;
+use super::{Planning, Size};
+use crate::host::replica::Replica;
+use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup};
+use crate::members::sets::named;
+
+/// What becomes of groups with the plan's numbers that the program has created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Existing {
+    Refused,
+    Adopted,
+}
+
+impl Planning {
+    pub(super) async fn until_begun(&self, node: &Replica) {
+        self.tables.until_filled(0).await;
+        while self.present_view(node).is_none() {
+            node.host.env.sleep(pause_of_a_round(0)).await;
+        }
+    }
+}
+
+impl Replica {
+    /// See [`RaftNode::begin_plan`](crate::RaftNode::begin_plan).
+    pub(crate) async fn begin_plan(&self, size: Size, existing: Existing) -> Result<(), WriteError> {
+        let refused = |reason: String| WriteError::Refused { reason };
+        let planning = self.host.planning.as_ref().filter(|planning| planning.settings.wish.is_some());
+        let planning = planning.ok_or_else(|| refused("the node was built without a plan".to_owned()))?;
+        size.check().map_err(refused)?;
+        let begun = async {
+            let unconfirmed = |error: &dyn ToString| WriteError::NotWritten { reason: error.to_string() };
+            self.confirmed(Consistency::Linearizable).await.map_err(|error| unconfirmed(&error))?;
+            if planning.present_view(self).is_none() {
+                submit(
+                    self,
+                    self.first_edits(&planning.tables.table(0), size, existing).await.map_err(refused)?,
+                )
+                .await?;
+                tracing::info!(size.groups, size.replicas, "the cluster has a plan of groups");
+            }
+            match planning.confirmed_view(self).await {
+                Ok(Some(_)) => Ok(()),
+                Ok(None) => Err(unconfirmed(&"another node has tried to begin the plan at the same time")),
+                Err(reason) => Err(WriteError::OutcomeUnknown { reason }),
+            }
+        };
+        let begun = begun.await;
+        *planning.obstacle.lock() = begun.clone().err().map(WriteError::into_reason);
+        begun
+    }
+
+    /// Fails with the reason if the plan cannot begin.
+    async fn first_edits(
+        &self,
+        table: &PlanTable,
+        size: Size,
+        existing: Existing,
+    ) -> Result<Vec<PlanEdit>, String> {
+        if self.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
+            return Err(format!(
+                "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
+                ClusterVersion::PLAN
+            ));
+        }
+        let census = self.census(None, CENSUS_WITHIN).await;
+        // A node with an empty directory may only lack its volume.
+        let answers = |id: &u64| census.answers.get(id).is_some_and(|it| it.store_id == census.members[id].0);
+        let silent: BTreeSet<u64> = census.members.keys().copied().filter(|id| !answers(id)).collect();
+        if !silent.is_empty() {
+            return Err(format!("{} must answer first", named("node", &silent)));
+        }
+        let cluster = self.cluster_id().ok_or("the node has ended")?;
+        let (slots, is_adopted) = (SlotMap::even(size.groups), existing == Existing::Adopted);
+        let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted };
+        let mut edits = Vec::new();
+        if is_adopted {
+            for (group, row) in adopted(&census, &layout)? {
+                edits.push(rows::write(table, (GROUP, group), &row).relying_on(table, LAYOUT));
+            }
+        } else {
+            layout.begun_by = creator(&census, &layout, cluster)?;
+        }
+        edits.push(rows::write(table, LAYOUT, &layout));
+        Ok(edits)
+    }
+}
+
+/// The cluster that may create the groups of a plan that adopts none.
+fn creator(census: &Census, layout: &Layout, cluster: ClusterId) -> Result<Option<ClusterId>, String> {
+    let held = || census.answers.values().flat_map(|node| &node.groups);
+    // A recovery may have kept planned groups, and lost the entries of the plan.
+    let kept: BTreeSet<u64> = held().filter(|held| held.is_planned).map(|held| held.info.group).collect();
+    if let Some(last) = kept.last().filter(|last| !layout.groups().contains(last)) {
+        return Err(format!(
+            "the group {last} was in a larger plan: run the program that asked for that one"
+        ));
+    }
+    let own =
+        held().filter(|held| kept.is_empty() || held.group_id != Some(cluster)).map(|held| held.info.group);
+    let taken: BTreeSet<u64> = own.filter(|group| layout.groups().contains(group)).collect();
+    match taken.is_empty() {
+        true => Ok(kept.is_empty().then_some(cluster)),
+        false => Err(format!(
+            "the program has created {} itself: only `adopt_groups` takes over groups",
+            named("group", &taken)
+        )),
+    }
+}
+
+/// The rows of the groups as they are. A group that no member has gets none, and stays down.
+pub(super) fn adopted(census: &Census, layout: &Layout) -> Result<Vec<(u64, GroupRow)>, String> {
+    let mut groups = census.living_groups();
+    groups.retain(|group| layout.groups().contains(&group.number));
+    if let Some([twin, _]) = groups.array_windows().find(|[one, other]| one.number == other.number) {
+        return Err(format!(
+            "there are two groups with the number {}: discard one of them first",
+            twin.number
+        ));
+    }
+    groups.iter().map(|group| Ok((group.number, row_of(census, group, layout.replicas.into())?))).collect()
+}
+
+fn row_of(census: &Census, group: &FoundGroup<'_>, replicas: usize) -> Result<GroupRow, String> {
+    let number = group.number;
+    if let Some((node, _)) =
+        group.replicas.iter().find(|(_, held)| held.has_data() && held.store_id.is_none())
+    {
+        return Err(format!(
+            "the replica of the group {number} on node {node} has failed: restart the node, or discard it"
+        ));
+    }
+    let (Some(id), Some(newest)) = (group.id, group.newest(|_, _| true)) else {
+        return Err(format!("the group {number} is not created yet"));
+    };
+    let seat = |(node, store): (&u64, &_)| Seat {
+        node: *node,
+        store: *store,
+        votes: newest.info.voters.contains(node),
+    };
+    let seats: Vec<Seat> = newest.stores.iter().map(seat).collect();
+    let claim = |seat: &Seat| {
+        let (node_store, _) = census.members.get(&seat.node)?;
+        let runs = group.replicas.get(&seat.node)?.store_id == Some(seat.store);
+        runs.then_some(Claim { node: seat.node, node_store: *node_store, store: seat.store })
+    };
+    let claims: Vec<Claim> = seats.iter().filter_map(claim).collect();
+    let mut wanted: Vec<u64> = claims.iter().map(|claim| claim.node).collect();
+    wanted.sort_by_key(|node| !newest.info.voters.contains(node));
+    wanted.truncate(replicas);
+    Ok(GroupRow { stage: Stage::Complete(id), wanted, claims, seats, ..GroupRow::default() })
+}

@@ -1,0 +1,224 @@
+//! Judges whether a group can be recovered, and what that would lose. It has no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_engine::{ClusterId, LogId};
+
+use super::order::{LostGroup, LostState};
+use super::steps::{Choice, choice};
+use crate::members::census::{Census, FoundGroup};
+use crate::members::holdings::{HeldReplica, Holdings};
+use crate::members::sets::named;
+use crate::plan::rows::{Claim, GroupRow, Recovering, Stage};
+use crate::plan::view::View;
+
+pub(super) struct Findings<'a> {
+    pub(super) view: &'a View,
+    pub(super) cluster: ClusterId,
+    pub(super) census: &'a Census,
+    /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
+    pub(super) removed: BTreeMap<u64, Option<Holdings>>,
+}
+
+impl Findings<'_> {
+    /// `found` are the groups with this number that the members have. Also returns the row that notes the order, if one
+    /// is possible and not noted yet.
+    pub(super) fn judge(
+        &self,
+        group: u64,
+        found: &[FoundGroup<'_>],
+        may_be_empty: bool,
+    ) -> (LostGroup, Option<GroupRow>) {
+        let stored = self.view.group(group).unwrap_or_default();
+        let mut row = stored.clone();
+        let (state, detail) = if !self.view.layout.groups().contains(&group) {
+            let advice = "`raftctl discard` keeps the data of a replica, and `raftctl recover` is for the whole cluster";
+            (LostState::Refused, format!("the plan does not have it; {advice}"))
+        } else if let Some(recovery) = row.recovery_in(self.cluster) {
+            self.progress(group, &row, recovery)
+        } else if !row.is_complete() && self.view.may_create(&row, self.cluster) {
+            (LostState::UnderWay, "it is being created".to_owned())
+        } else if with_id(found, row.id()).is_some_and(|own| own.has_data() && own.has_majority(|_| true)) {
+            (LostState::HasMajority, "it has a majority".to_owned())
+        } else if let Some(obstacle) = self.obstacle(group, &row, found) {
+            (LostState::Refused, obstacle)
+        } else if let Some((node, last)) = best(&self.survivors(&row, found)) {
+            let lost = "Later writes that only the lost nodes had are lost, also acknowledged ones";
+            (
+                LostState::Recoverable,
+                format!("node {node} has most of it, up to entry {}. {lost}", last.index),
+            )
+        } else if let Some(older) = self.with_older_replicas(&row, found) {
+            row = older;
+            let (node, last) = best(&self.survivors(&row, found)).expect("each of them has an entry");
+            let lost = "All later writes are lost, which may be many";
+            (
+                LostState::Recoverable,
+                format!(
+                    "only older replicas are left. Node {node} has most, up to entry {}. {lost}",
+                    last.index
+                ),
+            )
+        } else {
+            (LostState::NothingLeft, nothing_left(group, &row))
+        };
+        let survivors = self.survivors(&row, found);
+        (
+            LostGroup { group, state, detail, survivors },
+            self.ordered(row, state, may_be_empty).filter(|row| *row != stored),
+        )
+    }
+
+    fn survivors(&self, row: &GroupRow, found: &[FoundGroup<'_>]) -> BTreeMap<u64, LogId<u64>> {
+        let last = |(node, store)| {
+            let held =
+                with_id(found, row.id())?.replicas.get(&node).filter(|held| held.store_id == Some(store))?;
+            Some((node, held.last_log?))
+        };
+        self.view.claimants(row).into_iter().filter_map(last).collect()
+    }
+
+    /// The row in which other replicas count than the claimed ones: those that the group has removed while their nodes were
+    /// away, or else those that the last recovery has halted.
+    fn with_older_replicas(&self, row: &GroupRow, found: &[FoundGroup<'_>]) -> Option<GroupRow> {
+        let claim = |(node, held): (&u64, &&HeldReplica)| {
+            let node_store =
+                self.view.store_of(*node).filter(|_| self.answers(*node) && held.last_log.is_some())?;
+            Some(Claim { node: *node, node_store, store: held.store_id? })
+        };
+        let with_claims = |id: ClusterId| {
+            let claims: Vec<Claim> = with_id(found, Some(id))?.replicas.iter().filter_map(claim).collect();
+            let mut replaced = row.replaced().replaced;
+            replaced.retain(|other| *other != id);
+            (!claims.is_empty()).then(|| GroupRow {
+                stage: Stage::Complete(id),
+                claims,
+                replaced,
+                ..row.clone()
+            })
+        };
+        // A replica of an incomplete group has no data.
+        row.id()
+            .into_iter()
+            .chain(row.replaced.last().copied())
+            .filter(|_| row.is_complete())
+            .find_map(with_claims)
+    }
+
+    fn progress(&self, group: u64, row: &GroupRow, recovery: &Recovering) -> (LostState, String) {
+        let heir = recovery.heir.map(|heir| heir.claim.node);
+        let is_lost = heir.is_some_and(|heir| self.view.claimed(row, heir).is_none());
+        let runs = recovery
+            .heir
+            .filter(|_| is_lost)
+            .and_then(|heir| self.still_runs(heir.claim.node, group, Some(heir.group_id)));
+        if let Some(obstacle) = runs {
+            return (LostState::Refused, obstacle);
+        }
+        let detail = match (heir, choice(self.view, row, recovery)) {
+            (Some(heir), _) if !is_lost => format!(
+                "node {heir} founds it again. If `raftctl groups` shows that its replica fails, leave that out with `raftctl \
+                 discard`, and repeat this. If it runs and this does not end, it has none of the data"
+            ),
+            (_, Choice::WaitsFor(nodes)) => {
+                format!(
+                    "it waits for {}, whose replicas must stop first",
+                    named("node", &nodes.into_iter().collect())
+                )
+            }
+            (None, Choice::Best(node)) => format!("node {node} has most of it"),
+            (Some(heir), Choice::Best(node)) => {
+                let detail = format!(
+                    "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest"
+                );
+                return (LostState::Recoverable, detail);
+            }
+            (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
+            (_, Choice::Nothing) => return (LostState::NothingLeft, nothing_left(group, row)),
+        };
+        (LostState::UnderWay, detail)
+    }
+
+    fn answers(&self, node: u64) -> bool {
+        self.census.answers.get(&node).is_some_and(|it| Some(it.store_id) == self.view.store_of(node))
+    }
+
+    /// Why a replica that is not among the survivors may still count.
+    fn obstacle(&self, group: u64, row: &GroupRow, found: &[FoundGroup<'_>]) -> Option<String> {
+        let claimants = self.view.claimants(row).into_iter().map(|(node, _)| node);
+        let silent: BTreeSet<u64> = claimants.filter(|node| !self.answers(*node)).collect();
+        if !silent.is_empty() {
+            return Some(format!(
+                "the cluster still has {}, whose replicas do not answer. Start what can be started. Switch what is lost off for \
+                 good, and remove it with `raftctl member remove`",
+                named("node", &silent)
+            ));
+        }
+        let is_over = |id: ClusterId| row.replaced.contains(&id) || row.abandoned.contains(&id);
+        for (node, held) in found.iter().flat_map(|found| &found.replicas).filter(|(_, held)| held.has_data())
+        {
+            let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
+            let is_survivor = is_claimed && held.takes_part();
+            // Its group has removed it. It is halted too.
+            let was_removed = !is_claimed
+                && held.group_id.is_some()
+                && held.group_id == row.id()
+                && row.seat(*node).is_none();
+            if !is_survivor && !was_removed && !held.group_id.is_some_and(is_over) {
+                return Some(format!(
+                    "node {node} has a replica that has failed, or that the plan does not count. Restart the node, or leave the \
+                     replica out with `raftctl discard {group} --node {node}`"
+                ));
+            }
+        }
+        row.seats.iter().find_map(|seat| self.still_runs(seat.node, group, row.id()))
+    }
+
+    /// The refusal if the cluster has removed `node`, and it may still run a replica of the group with this id.
+    fn still_runs(&self, node: u64, group: u64, id: Option<ClusterId>) -> Option<String> {
+        let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
+        let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
+        self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
+            let address = self.view.last_address_of(node).unwrap_or_default();
+            format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
+        })
+    }
+
+    /// The permission to be empty is noted only for a group that was shown as such. A survivor may be lost later.
+    fn ordered(&self, mut row: GroupRow, state: LostState, may_be_empty: bool) -> Option<GroupRow> {
+        let before = row.recovery_in(self.cluster).cloned();
+        let may_be_empty = match (state, &before) {
+            (LostState::Recoverable, _) => false,
+            (LostState::NothingLeft, _) | (LostState::UnderWay, Some(Recovering { heir: Some(_), .. }))
+                if may_be_empty =>
+            {
+                true
+            }
+            _ => return None,
+        };
+        let new = Recovering { ordered_by: self.cluster, may_be_empty, halted: Vec::new(), heir: None };
+        row.recovery = Some(Recovering { may_be_empty, ..before.unwrap_or(new) });
+        Some(if state == LostState::UnderWay { row } else { row.without_heir() })
+    }
+}
+
+fn with_id<'a, 'b>(found: &'a [FoundGroup<'b>], id: Option<ClusterId>) -> Option<&'a FoundGroup<'b>> {
+    found.iter().find(|found| found.id.is_some() && found.id == id)
+}
+
+fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
+    survivors.iter().map(|(node, last)| (*node, *last)).max_by_key(|(node, last)| (*last, Reverse(*node)))
+}
+
+fn nothing_left(group: u64, row: &GroupRow) -> String {
+    let aside = match row.replaced.is_empty() {
+        true => String::new(),
+        false => {
+            format!(". An earlier recovery may have left older data in directories set-aside-group-{group}-N")
+        }
+    };
+    format!(
+        "no member of the cluster has a replica with its data. If it begins empty, all of that is lost{aside}"
+    )
+}

@@ -1,0 +1,66 @@
+//! The recovery of one group that has lost its majority, while the rest of the cluster serves.
+//!
+//! `findings` judges an operator's `order`, which is then noted in the group's row. The keepers do the rest, by `steps`: all
+//! survivors halt their replicas, the best one founds the group again under a new id, and the others move their files
+//! aside. `replaced` stops the replicas on nodes that no longer get the plan.
+
+mod findings;
+pub(crate) mod order;
+pub(crate) mod replaced;
+pub(super) mod steps;
+
+use openraft_engine::StoreId;
+
+use self::steps::RecoveryStep;
+use crate::erased::groups::AnyGroups;
+use crate::host::replica::Replica;
+
+/// Carries out a step that changes this node's replica of `group`.
+pub(super) async fn take(
+    node: &Replica,
+    groups: &dyn AnyGroups,
+    group: u64,
+    step: RecoveryStep,
+) -> Result<(), String> {
+    match step {
+        RecoveryStep::Halt(group_id) => groups.halt(group, group_id).await.map_err(|error| error.to_string()),
+        RecoveryStep::Refound { halted, heir } => {
+            hand_over_state(node, group, halted.store).await?;
+            let founded = groups.refound(group, halted.group_id, heir.group_id, heir.claim.store).await;
+            founded.map_err(|error| error.to_string())?;
+            tracing::warn!(group, last = ?halted.last, "the group is founded again from this node's replica");
+            Ok(())
+        }
+        RecoveryStep::SetAside => set_aside(node, group).await,
+        RecoveryStep::Inherit => unreachable!("this step only changes the plan"),
+    }
+}
+
+/// Lets the new store use a state on disk that names the old one.
+#[cfg(feature = "sled")]
+async fn hand_over_state(node: &Replica, group: u64, store_id: StoreId) -> Result<(), String> {
+    use openraft_adapters::system::thread::spawn_blocking;
+    use openraft_storage_sled::{StateOwner, StatePlace};
+
+    let Some(place) = node.host.rejoining.dir.as_ref().map(|dir| StatePlace::new(dir, group)) else {
+        return Ok(());
+    };
+    let noted = spawn_blocking(move || place.add_former_owner(StateOwner { group, store_id })).await;
+    noted.map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())
+}
+
+#[cfg(not(feature = "sled"))]
+async fn hand_over_state(_: &Replica, _: u64, _: StoreId) -> Result<(), String> {
+    Ok(())
+}
+
+#[cfg(feature = "sled")]
+async fn set_aside(node: &Replica, group: u64) -> Result<(), String> {
+    let kept = node.discard(crate::Discard::of(group)).await.map(drop).map_err(|error| error.to_string());
+    kept.inspect_err(|error| tracing::warn!(group, error, "a replaced replica cannot be moved aside"))
+}
+
+#[cfg(not(feature = "sled"))]
+async fn set_aside(_: &Replica, _: u64) -> Result<(), String> {
+    Err("the program must discard the replica".to_owned())
+}

@@ -1,0 +1,133 @@
+//! An operator's order to recover groups. It asks the nodes, and writes the rows that `findings` decides on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_client::WriteError;
+use openraft_engine::LogId;
+use serde::{Deserialize, Serialize};
+
+use super::findings::Findings;
+use crate::host::replica::Replica;
+use crate::members::census::CENSUS_WITHIN;
+use crate::members::holdings::{HOLDINGS_PATH, Holdings};
+use crate::order::whois::Found;
+use crate::plan::view::{View, submit};
+
+/// How often the rows are written. An attempt fails for a row that has changed meanwhile.
+const ATTEMPTS: u32 = 5;
+
+/// The order to recover groups of the plan. For [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupRecovery {
+    /// The groups. If there are none, the call shows all that have no majority, and changes nothing.
+    pub groups: BTreeSet<u64>,
+    /// Go on, although acknowledged writes may be lost. Without this, the call only looks.
+    pub accepts_loss: bool,
+    /// Let a group of which nothing is left begin empty. Without this, it stays down.
+    pub may_be_empty: bool,
+}
+
+impl GroupRecovery {
+    /// An order that only looks at `groups`.
+    pub fn of(groups: impl IntoIterator<Item = u64>) -> Self {
+        Self { groups: groups.into_iter().collect(), ..Self::default() }
+    }
+}
+
+/// What is left of a group. From [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostGroup {
+    /// Its number.
+    pub group: u64,
+    /// Whether it can be recovered.
+    pub state: LostState,
+    /// What would be lost, why it is refused, or what it waits for, in a sentence.
+    pub detail: String,
+    /// The members of the cluster from whose replicas it can go on, each with its last one.
+    pub survivors: BTreeMap<u64, LogId<u64>>,
+}
+
+/// Whether a [`LostGroup`] can be recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LostState {
+    /// It has a majority, and needs no recovery.
+    HasMajority,
+    /// It can be recovered from a survivor.
+    Recoverable,
+    /// It can only begin empty.
+    NothingLeft,
+    /// The nodes are recovering or creating it.
+    UnderWay,
+    /// An operator must do something else first.
+    Refused,
+}
+
+impl Replica {
+    /// See [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+    pub(crate) async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
+        let reason =
+            "the cluster has no plan of groups: `raftctl recover` makes a new cluster from what is left";
+        let no_plan = || WriteError::Refused { reason: reason.to_owned() };
+        let (planning, cluster) = self.host.planning.as_ref().zip(self.cluster_id()).ok_or_else(no_plan)?;
+        for attempt in 0..=ATTEMPTS {
+            let unconfirmed = |reason| match attempt {
+                0 => WriteError::NotWritten { reason },
+                _ => WriteError::OutcomeUnknown { reason },
+            };
+            let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+            let (census, removed) = futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(&view));
+            let (findings, found) =
+                (Findings { view: &view, cluster, census: &census, removed }, census.groups());
+            let judge = |group: u64| {
+                let from = found.partition_point(|it| it.number < group);
+                findings.judge(
+                    group,
+                    &found[from..found.partition_point(|it| it.number <= group)],
+                    order.may_be_empty,
+                )
+            };
+            if order.groups.is_empty() {
+                let all = view.layout.groups().map(|group| judge(group).0);
+                return Ok(all.filter(|it| it.state != LostState::HasMajority).collect());
+            }
+            let (judged, rows): (Vec<LostGroup>, Vec<_>) = order.groups.iter().copied().map(judge).unzip();
+            let rows = order.groups.iter().zip(rows).filter(|_| order.accepts_loss);
+            let edits: Vec<_> = rows.filter_map(|(group, row)| Some(view.set_group(*group, &row?))).collect();
+            if edits.is_empty() {
+                return Ok(judged);
+            }
+            if attempt < ATTEMPTS {
+                submit(self, edits).await?;
+            }
+        }
+        Err(WriteError::OutcomeUnknown { reason: "the groups in the plan change all the time".to_owned() })
+    }
+
+    /// Asks the removed nodes that are still members of groups.
+    async fn ask_removed(&self, view: &View) -> BTreeMap<u64, Option<Holdings>> {
+        let seated = view.groups().flat_map(|(_, row)| row.seats).map(|seat| seat.node);
+        let removed: BTreeSet<u64> = seated.filter(|node| view.store_of(*node).is_none()).collect();
+        let ask = async |node: u64| match self
+            .host
+            .forwarder
+            .ask(&view.last_address_of(node)?, HOLDINGS_PATH)
+            .await
+        {
+            Found::Node(holdings) => Some((node, Some(*holdings))),
+            // It may hang, or be starting.
+            Found::Silent | Found::Closed | Found::Unavailable(_) => Some((node, None)),
+            Found::Nobody | Found::Other => None,
+        };
+        join_all(removed.into_iter().map(|node| ask(node).boxed()).collect::<Vec<_>>())
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}

@@ -1,0 +1,93 @@
+//! Stops the replicas whose ids a recovery has replaced, on a node that gets no plan any more. The lost members of a
+//! group may be a majority of it. If they came back, they would serve another history.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
+use openraft_adapters::PlanTable;
+use openraft_engine::{Backoff, ClusterId};
+
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::order::whois::Found;
+
+/// Where a node tells the ids that its plan has replaced.
+pub(crate) const REPLACED_PATH: &str = "/node/v1/replaced";
+
+/// The pause after each round doubles, from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How many replicas are halted at the same time.
+const AT_ONCE: usize = 64;
+
+/// Groups, each with an id that a recovery has replaced or is replacing.
+type Replaced = Vec<(u64, ClusterId)>;
+
+/// The last answer of a node, and the table from which it was read.
+#[derive(Default)]
+pub(in crate::plan) struct LastAnswer(PlanTable, Arc<Replaced>);
+
+impl Replica {
+    pub(crate) fn replaced_ids(&self) -> Arc<Replaced> {
+        let Some((planning, cluster)) = self.host.planning.as_ref().zip(self.cluster_id()) else {
+            return Arc::default();
+        };
+        let mut last = planning.replaced.lock();
+        if let Some(view) = planning.present_view(self).filter(|view| !view.table.is_same_as(&last.0)) {
+            let ids = view.groups().flat_map(|(group, row)| {
+                let present = row.id().filter(|_| row.recovery_in(cluster).is_some());
+                row.replaced.into_iter().chain(present).map(move |id| (group, id))
+            });
+            *last = LastAnswer(view.table.clone(), Arc::new(ids.collect()));
+        }
+        last.1.clone()
+    }
+}
+
+/// Only a voter notices that its leader is silent. A node that was told of its removal still has its old membership.
+fn may_get_no_plan(metrics: &Metrics) -> bool {
+    metrics.current_leader.is_none()
+        || metrics.removed
+        || !metrics.membership.membership.is_voter(&metrics.id)
+}
+
+/// Asks the other members at the start of this node, and then whenever it may get no plan. Ends with the replica.
+pub(in crate::plan) async fn watch(node: &Replica) {
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    for round in 0.. {
+        let metrics = node.raft.metrics();
+        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+        let mut others: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
+        // A cluster may have many learners, and these ask for ever. So they ask one member after the other.
+        if round > 0 && metrics.current_leader.is_some() && !metrics.removed && !others.is_empty() {
+            others = vec![others[round % others.len()]];
+        }
+        if node.host.running_groups().next().is_some() {
+            join_all(others.into_iter().map(|address| ask(node, address).boxed()).collect::<Vec<_>>()).await;
+        }
+        node.host.env.sleep(backoff.next_pause()).await;
+        if !may_get_no_plan(&node.raft.metrics()) {
+            backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+            if node.raft.wait_for_event(may_get_no_plan).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// A node tells only what it has applied, and the ids are random. So its word is enough.
+async fn ask(node: &Replica, address: &str) {
+    let Found::Node(replaced) = node.host.forwarder.ask::<Replaced>(address, REPLACED_PATH).await else {
+        return;
+    };
+    let Some(groups) = node.host.groups() else { return };
+    let runs =
+        |(group, id): &(u64, ClusterId)| groups.replica(*group).is_some_and(|it| it.named_group == Some(*id));
+    let halts: Vec<_> = replaced.into_iter().filter(runs).map(|(group, id)| groups.halt(group, id)).collect();
+    let mut halts = stream::iter(halts).buffer_unordered(AT_ONCE);
+    while let Some(halted) = halts.next().await {
+        halted.unwrap_or_else(|error| tracing::debug!(%error, "a replaced replica is not halted yet"));
+    }
+}

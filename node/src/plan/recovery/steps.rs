@@ -1,0 +1,144 @@
+//! Decides the steps in the recovery of a group. It has no I/O and no clock.
+
+use std::cmp::Reverse;
+
+use openraft_engine::{ClusterId, LogId, StoreId};
+use openraft_multi::HaltedReplica;
+
+use crate::plan::rows::{GroupRow, Heir, NodeState, Recovering, Stage};
+use crate::plan::steps::{self, Held, Me, Step};
+use crate::plan::view::View;
+
+/// A replica that has stopped for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::plan) struct Halted {
+    pub(in crate::plan) group_id: ClusterId,
+    pub(in crate::plan) store: StoreId,
+    /// Whether its log and its snapshot were read. Only then `last` is known.
+    pub(in crate::plan) is_read: bool,
+    pub(in crate::plan) last: Option<LogId<u64>>,
+}
+
+impl From<HaltedReplica<LogId<u64>>> for Halted {
+    fn from(
+        HaltedReplica { group_id, store_id, is_read, last_log_id, .. }: HaltedReplica<LogId<u64>>,
+    ) -> Self {
+        Self { group_id, store: store_id, is_read, last: last_log_id }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::plan) enum RecoveryStep {
+    Halt(ClusterId),
+    /// Record this node as the heir, with new ids.
+    Inherit,
+    Refound {
+        halted: Halted,
+        heir: Heir,
+    },
+    /// Move the data of a replaced replica into a subdirectory.
+    SetAside,
+}
+
+/// What the survivors have.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::plan) enum Choice {
+    /// These have not halted yet.
+    WaitsFor(Vec<u64>),
+    /// This node has the highest last log id.
+    Best(u64),
+    Nothing,
+}
+
+pub(in crate::plan) fn choice(view: &View, row: &GroupRow, recovery: &Recovering) -> Choice {
+    let (mut running, mut best) = (Vec::new(), None);
+    for (node, store) in view.claimants(row) {
+        match recovery.halted.iter().find(|(halted, _)| *halted == store) {
+            Some((_, last)) => best = best.max(last.map(|last| (last, Reverse(node)))),
+            None => running.push(node),
+        }
+    }
+    match best {
+        _ if !running.is_empty() => Choice::WaitsFor(running),
+        Some((_, Reverse(node))) => Choice::Best(node),
+        None => Choice::Nothing,
+    }
+}
+
+/// The step of a node whose replica runs. `None` if no recovery concerns it.
+pub(in crate::plan) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    let (group_id, recovery) = (held.group_id?, row.recovery_in(me.cluster_id));
+    if row.replaced.contains(&group_id) || (recovery.is_some() && row.id() == Some(group_id)) {
+        return Some(Step::Recover(RecoveryStep::Halt(group_id)));
+    }
+    let recovery = recovery?;
+    let heir = recovery.heir.filter(|heir| heir.group_id == group_id && heir.claim == me.claim(held.store));
+    // A replica that never becomes open has none of the data.
+    let may_serve = held.is_open || view.layout.is_adopted || recovery.may_be_empty;
+    let founded = heir.filter(|_| view.claimed(row, me.id).is_some() && may_serve);
+    Some(founded.map_or(Step::Wait, |heir| {
+        let (stage, wanted, claims) = (Stage::Complete(group_id), vec![me.id], vec![heir.claim]);
+        Step::Record(GroupRow { stage, wanted, claims, ..row.replaced() }.with_members(&held.members))
+    }))
+}
+
+/// The step of a node whose replica is halted.
+pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
+    if row.replaced.contains(&halted.group_id) {
+        return of_replaced(view, row, me, halted);
+    }
+    let Some(recovery) = row.recovery_in(me.cluster_id).filter(|_| row.id() == Some(halted.group_id)) else {
+        return steps::with_useless_replica(view, row, me);
+    };
+    if view.claimed(row, me.id) != Some(halted.store) {
+        return None;
+    }
+    if recovery.halted.iter().all(|(store, _)| *store != halted.store) {
+        if !halted.is_read {
+            return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
+        }
+        let mut recovery = recovery.clone();
+        recovery.halted.push((halted.store, halted.last));
+        return Some(Step::Record(GroupRow { recovery: Some(recovery), ..row.clone() }));
+    }
+    let step = match recovery.heir {
+        Some(heir) => (heir.claim.node == me.id).then_some(RecoveryStep::Refound { halted: *halted, heir }),
+        None => (choice(view, row, recovery) == Choice::Best(me.id)).then_some(RecoveryStep::Inherit),
+    };
+    step.map(Step::Recover)
+}
+
+/// A replaced replica stays while the new group has a single voter, because another recovery may need it. Meanwhile the
+/// group gets another node, if there is one.
+fn of_replaced(view: &View, row: &GroupRow, me: Me, halted: &Halted) -> Option<Step> {
+    let voters = row.wanted.iter().filter(|node| view.is_in_place(row, **node)).count();
+    let could_join = |node: u64| {
+        node != me.id
+            && view.state_of(node) == Some(NodeState::Up)
+            && !row.declined.contains(&node)
+            && !view.is_in_place(row, node)
+    };
+    let is_needed = me.is_up && row.is_complete() && voters < view.layout.replicas.min(2).into();
+    // While no node has the group, there is nothing to make room for.
+    let stays = is_needed && (voters == 0 || view.node_ids().any(could_join));
+    let own = match stays {
+        true => (!halted.is_read).then_some(RecoveryStep::Halt(halted.group_id)),
+        false => Some(RecoveryStep::SetAside),
+    };
+    steps::with_useless_replica(view, row, me).or(own.map(Step::Recover))
+}
+
+/// The row after [`RecoveryStep::Inherit`], with ids from two random numbers.
+pub(in crate::plan) fn inherited(mut row: GroupRow, me: Me, store: u128, group: u128) -> GroupRow {
+    let heir = Heir { claim: me.claim(StoreId(store)), group_id: row.next_id(group) };
+    row.recovery.as_mut().expect("this step is taken only in a recovery").heir = Some(heir);
+    row
+}
+
+/// The row of a group that begins empty, if nothing is left of it and the operator has allowed that.
+pub(in crate::plan) fn emptied(view: &View, row: &GroupRow, cluster: ClusterId) -> Option<GroupRow> {
+    let recovery =
+        row.recovery_in(cluster).filter(|recovery| recovery.may_be_empty && recovery.heir.is_none())?;
+    (choice(view, row, recovery) == Choice::Nothing)
+        .then(|| GroupRow { emptied_by: Some(cluster), ..row.replaced() })
+}

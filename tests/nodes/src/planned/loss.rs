@@ -1,0 +1,142 @@
+//! Two nodes are lost at once, under load and perhaps while replicas move. The operator removes them, and recovers the
+//! groups that have no majority. The power fails meanwhile, and the lost nodes come back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
+
+use super::checks::until_voters;
+use super::tasks::{grow, leave_out, remove, switch_off};
+use super::until_plan;
+use crate::ask::ask;
+use crate::book::Group;
+use crate::ledger::Ledger;
+use crate::machines::LAST_NODE;
+use crate::meetings::Event;
+use crate::recovery::applied_on;
+use crate::scene::{Running, SECOND, Scene};
+
+/// The other faults have ended. `users` end with the two nodes.
+pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
+    while scene.members().len() < 5 {
+        if scene.cluster.ids().last() >= Some(&LAST_NODE) {
+            return;
+        }
+        grow(scene).await;
+    }
+    until_voters(scene, &scene.members(), &BTreeSet::new()).await;
+    until_plan(scene, "all groups are complete", |plan| plan.groups.iter().all(|group| group.is_complete))
+        .await;
+    scene.book().is_quiet = false;
+    sleep(scene.millis(0, 3_000)).await;
+    let first = scene.any_present(0);
+    let lost =
+        [first, scene.pick(scene.members().into_iter().filter(|id| *id != first)).expect("there are five")];
+    scene.tell(format_args!("the nodes {lost:?} are lost"));
+    for id in lost {
+        leave_out(scene, id);
+        switch_off(scene, id);
+    }
+    drop(users);
+    let down = check_refusal(scene).await;
+    for id in lost {
+        let mut how = Removal::of(id);
+        // A group that has had a single voter for a moment may have no copy left.
+        how.despite_groups = scene.chance.one_in(2);
+        remove(scene, how).await;
+    }
+    let recovered = recover(scene, down).await;
+    come_back(scene, lost, &recovered).await;
+}
+
+async fn order(scene: &Scene, order: &GroupRecovery) -> Vec<LostGroup> {
+    let attempt = || {
+        let order = order.clone();
+        ask(&scene.cluster, scene.any_present(0), async move |node| {
+            node.raft_node().recover_groups(order).await
+        })
+    };
+    scene.until("ordering the recovery of groups", attempt).await
+}
+
+/// While the lost nodes are in the cluster, nothing is recovered. Returns the groups that have no majority.
+async fn check_refusal(scene: &Scene) -> BTreeSet<u64> {
+    // Changes that were under way end.
+    sleep(10 * SECOND).await;
+    let found = order(scene, &GroupRecovery::default()).await;
+    if let Some(group) = found.iter().find(|group| group.state != LostState::Refused) {
+        scene
+            .fail(format!("a group could be recovered while its lost members are in the cluster: {group:?}"));
+    }
+    let down: BTreeSet<u64> = found.iter().map(|group| group.group).collect();
+    let verdict =
+        async |node: Node<Ledger>| Ok::<_, String>(node.raft_node().groups_health(2 * SECOND).await);
+    let health =
+        scene.until("asking for the verdict", || ask(&scene.cluster, scene.any_present(0), verdict)).await;
+    if !down.iter().all(|group| health.leaderless.contains(group))
+        || (!down.is_empty() && health.verdict != Some(Verdict::Down))
+    {
+        scene.fail(format!("the groups {down:?} have no majority, and {}", health.summary));
+    }
+    down
+}
+
+/// Recovers the groups that are `down`, and notes what they must have from now on. Returns those that needed it.
+async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
+    let is_possible = async || {
+        let mut found = order(scene, &GroupRecovery::default()).await;
+        found.retain(|group| down.contains(&group.group));
+        let is_ready = found.iter().all(|group| group.state == LostState::Recoverable);
+        if is_ready { Ok(found) } else { Err(format!("{found:?}")) }
+    };
+    let found = scene.until("looking at the groups", is_possible).await;
+    super::checks::note_holders(scene);
+    let applied: BTreeMap<_, _> = scene.members().into_iter().map(|id| (id, applied_on(scene, id))).collect();
+    for LostGroup { group, survivors, detail, .. } in &found {
+        scene.tell(format_args!("the group {group} is recovered: {detail}"));
+        let kept = survivors.keys().filter_map(|id| applied[id].get(group)).flatten().copied().collect();
+        let mut book = scene.book();
+        let known = book.groups.entry(*group).or_default();
+        *known = Group::default();
+        known.acknowledged = kept;
+    }
+    let mut recovery = GroupRecovery::of(found.iter().map(|group| group.group));
+    recovery.accepts_loss = true;
+    let is_done = async || {
+        if scene.chance.one_in(3) {
+            scene.cluster.machine(scene.any_present(0)).disk().cut_power_after(scene.below(30) as u32);
+        }
+        let mut left = order(scene, &recovery).await;
+        left.retain(|group| group.state != LostState::HasMajority);
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+    };
+    if !found.is_empty() {
+        scene.until("recovering the groups", is_done).await;
+        scene.members().into_iter().for_each(|id| scene.cluster.machine(id).disk().heal());
+        scene.count(Event::GroupRecovery, 0);
+    }
+    recovery.groups
+}
+
+/// The lost nodes are a majority of the old groups, and must not go on with them.
+async fn come_back(scene: &Scene, lost: [u64; 2], recovered: &BTreeSet<u64>) {
+    for id in lost {
+        scene.cluster.launch(id);
+    }
+    for id in lost {
+        let have_stopped = async || {
+            let list =
+                scene.cluster.look(id, |node| node.groups().list()).map_err(|down| down.to_string())?;
+            let replaced = list.iter().filter(|info| recovered.contains(&info.group));
+            match replaced.clone().find(|info| info.role != "failed") {
+                Some(info) => Err(format!("node {id} has {info:?}")),
+                None => Ok(replaced.count()),
+            }
+        };
+        if scene.until("waiting until the replaced replicas have stopped", have_stopped).await > 0 {
+            scene.count(Event::ReplacedReplica, 0);
+        }
+    }
+    lost.into_iter().for_each(|id| scene.cluster.crash(id));
+}
