@@ -223,6 +223,28 @@ pub const CHECKS: &[Check] = &[
         limit: Duration::from_secs(1_200),
         searches: false,
     },
+    Check {
+        name: "plan",
+        what: "whole nodes with a plan on virtual time: the tests of `tests/nodes` that have one, then `simulate-nodes --plan \
+               --seeds 0..40`, until the first violation",
+        runs: &[
+            "adapters/src/plan.rs",
+            "node/src/plan/",
+            "node/src/backup/",
+            "node/src/http/clients/",
+            "multi-raft/src/lifecycle/halting.rs",
+        ],
+        programs: &[
+            test(NODES, "nodes", &["plans::", "lost_groups::", "adopted_groups::", "group_backups::"]),
+            Program {
+                package: NODES,
+                target: Target::Bin("simulate-nodes"),
+                arguments: &["--plan", "--seeds", "0..40"],
+            },
+        ],
+        limit: Duration::from_secs(1_200),
+        searches: false,
+    },
 ];
 
 const fn unit(package: &'static str, arguments: &'static [&'static str]) -> Program {
@@ -344,16 +366,18 @@ fn build_together(
 ) -> Result<Executables, String> {
     let mut cargo = cargo(scratch, &scratch.target);
     if packages == [NODES] {
-        cargo.args(["build", "--profile", "simulation"]);
+        cargo.args(["build", "--profile", "simulation", "--bins"]);
     } else {
         // Unlike the tests, the checks simulate many seeds.
         cargo.args(["test", "--no-run", "--config", "profile.test.package.openraft-simulation.opt-level=2"]);
         if programs.iter().any(|program| matches!(program.target, Target::Unit)) {
             cargo.arg("--lib");
         }
-        let tests: BTreeSet<&str> = programs.iter().filter_map(|program| program.target.test()).collect();
-        cargo.args(tests.iter().flat_map(|test| ["--test", test]));
     }
+    let mut tests: BTreeSet<&str> = programs.iter().filter_map(|program| program.target.test()).collect();
+    // That test is in another package.
+    tests.retain(|test| packages != [NODES] || *test != BESIDE_THE_PROGRAMS);
+    cargo.args(tests.iter().flat_map(|test| ["--test", test]));
     cargo.args(["--locked", "--message-format=json-render-diagnostics"]);
     cargo.args(packages.iter().flat_map(|package| ["--package", package]));
     let output = cargo.output().map_err(|error| format!("{cargo:?}: {error}"))?;
