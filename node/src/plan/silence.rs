@@ -18,6 +18,8 @@ use crate::order::whois::{self, Found};
 
 /// How long the groups of a removed node wait for it. `member replace` brings it back with a new store.
 const RETURNS_WITHIN: Duration = Duration::from_secs(30);
+/// How long no node counts as dead after a dead one has answered. The nodes behind a partition come back one by one.
+const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
 /// How long a new driver waits for all nodes to answer and to name their zones, before it places new groups.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// How often the voters are asked about a silent node until it is dead.
@@ -58,11 +60,19 @@ struct Silent {
     confirmed: Timestamp,
 }
 
+impl Silent {
+    fn has_lasted(&self, time: Duration) -> bool {
+        self.confirmed > self.since && self.confirmed.since(self.since) >= time
+    }
+}
+
 /// What one driver has seen of the nodes.
 pub(super) struct Silences {
     began: Timestamp,
     repair_after: Duration,
     silent: BTreeMap<u64, Silent>,
+    /// When a dead node has last come back.
+    revival: Option<Timestamp>,
     /// When each node was last a member.
     members: BTreeMap<u64, Timestamp>,
 }
@@ -71,13 +81,16 @@ impl Silences {
     /// The driver does not know since when the nodes that only the plan names are removed.
     pub(super) fn new(view: &View, repair_after: Duration, now: Timestamp) -> Self {
         let members = view.groups().flat_map(|(_, row)| row.wanted).map(|node| (node, now)).collect();
-        Self { began: now, repair_after, silent: BTreeMap::new(), members }
+        Self { began: now, repair_after, silent: BTreeMap::new(), revival: None, members }
     }
 
     /// Notes which members of `view` answer the leader. Returns those about which the voters must be asked.
     pub(super) fn note(&mut self, view: &View, answers: impl Fn(u64) -> bool, now: Timestamp) -> Vec<u64> {
         self.members.extend(view.node_ids().map(|node| (node, now)));
         self.members.retain(|_, last| now.since(*last) < RETURNS_WITHIN);
+        if self.silent.iter().any(|(node, silent)| answers(*node) && silent.has_lasted(self.repair_after)) {
+            self.revival = Some(now);
+        }
         self.silent.retain(|node, _| view.store_of(*node).is_some() && !answers(*node));
         for node in view.node_ids().filter(|node| !answers(*node)) {
             self.silent.entry(node).or_insert(Silent { since: now, confirmed: now });
@@ -98,14 +111,11 @@ impl Silences {
     }
 
     pub(super) fn presences(&self, view: &View, now: Timestamp) -> Presences {
+        let may_follow = self.revival.is_some_and(|at| now.since(at) < FOLLOWS_WITHIN);
         let presence = |node: u64| match self.silent.get(&node) {
             _ if view.store_of(node).is_none() => Presence::JustRemoved,
             None => Presence::Answers,
-            Some(Silent { since, confirmed })
-                if confirmed > since && confirmed.since(*since) >= self.repair_after =>
-            {
-                Presence::Dead
-            }
+            Some(silent) if silent.has_lasted(self.repair_after) && !may_follow => Presence::Dead,
             Some(_) => Presence::Silent,
         };
         let are_all_there = self.silent.is_empty() && view.node_ids().all(|node| view.node(node).is_some());

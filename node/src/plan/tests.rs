@@ -333,6 +333,21 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 }
 
 #[test]
+fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
+    let bench = Bench::new(1, 5, 0);
+    let at = |minute: u64| Timestamp::ZERO + Duration::from_secs(60 * minute);
+    let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
+    let presence_of_3 = |minute: u64| {
+        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || minute >= 20), at(minute)) {
+            silences.note_answers(node, true, at(minute));
+        }
+        silences.presences(&bench.view, at(minute)).of(3)
+    };
+    let all: Vec<Presence> = (0..=21).map(presence_of_3).collect();
+    assert_eq!(all[19..], [Presence::Dead, Presence::Silent, Presence::Dead]);
+}
+
+#[test]
 fn the_stored_form_of_the_rows_never_changes() {
     let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
     assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4, 0, 0, 0]);
