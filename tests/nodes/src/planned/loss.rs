@@ -138,5 +138,8 @@ async fn come_back(scene: &Scene, lost: [u64; 2], recovered: &BTreeSet<u64>) {
             scene.count(Event::ReplacedReplica, 0);
         }
     }
+    // One that was still joining a group may have become its voter now. Then it must get a successor first.
+    until_plan(scene, "all groups are settled", |plan| plan.groups.iter().all(|group| group.is_settled))
+        .await;
     lost.into_iter().for_each(|id| scene.cluster.crash(id));
 }
