@@ -121,7 +121,8 @@ impl PlanTable {
         edits.into_iter().filter_map(|edit| self.apply_edit(index, edit)).collect()
     }
 
-    fn apply_edit(&mut self, generation: u64, PlanEdit { seen, key, value }: PlanEdit) -> Option<PlanKey> {
+    fn apply_edit(&mut self, generation: u64, edit: PlanEdit) -> Option<PlanKey> {
+        let PlanEdit { seen, key, value } = edit;
         let new = value.map(|value| PlanRow { key, generation, value });
         let others = self.0.as_ref().map_or(0, |rows| rows.weight) - self.get(key).map_or(0, PlanRow::weight);
         let weight = others + new.as_ref().map_or(0, PlanRow::weight);

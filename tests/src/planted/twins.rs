@@ -179,8 +179,9 @@ fn function_at(text: &str, begin: usize, line: &str) -> Option<Function> {
     let head = line.trim_start();
     let indent = line.len() - head.len();
     let (before, after) = head.split_once("fn ")?;
-    let is_head =
-        before.split_whitespace().all(|word| word.starts_with("pub") || word == "const" || word == "async");
+    let is_qualifier =
+        |word: &str| word.starts_with("pub") || word.ends_with(')') || word == "const" || word == "async";
+    let is_head = before.split_whitespace().all(is_qualifier);
     if !is_head {
         return None;
     }

@@ -355,3 +355,34 @@ async fn a_wanted_node_that_the_program_has_made_a_learner_votes_again() {
     sleep(10 * SECOND).await;
     assert_eq!(cluster.look(leader, |node| node.groups().list().remove(0).voters), Ok(vec![1, 2, 3]));
 }
+
+/// The leader decides to remove a voter, and then waits for a slow member. Meanwhile the members change.
+#[tokio::test(start_paused = true)]
+async fn a_removal_that_was_decided_for_other_members_is_not_carried_out() {
+    for delay in (0..15).map(|tenths| tenths * SECOND / 10) {
+        let cluster = start(4, GroupPlan::new(1, 3), false).await;
+        let voters = settled(&cluster, 1, |_| true).await.groups.remove(0).voters;
+        let successor = (1..=4).find(|id| !voters.contains(id)).unwrap();
+        let leader = cluster.look(voters[0], |node| node.groups().list()[0].leader).unwrap().unwrap();
+        let others: Vec<u64> = voters.iter().copied().filter(|id| *id != leader).collect();
+        let (slow, drained) = (others[0], others[1]);
+        cluster.on(leader, async move |node| node.raft_node().drain(drained).await).await.unwrap().unwrap();
+        let voters_now = || cluster.look(leader, |node| node.groups().list().remove(0).voters).unwrap();
+        while !voters_now().contains(&successor) {
+            sleep(SECOND / 1_000).await;
+        }
+        cluster.machine(slow).disk().stall(SECOND * 3 / 2);
+        sleep(delay).await;
+        let demote = async move |node: openraft_node::Node<Ledger>| {
+            let change = openraft_node::MembershipChange::ReplaceVoters(voters.into_iter().collect());
+            node.group(1).unwrap().raft().change_membership(change).await.is_ok()
+        };
+        // This fails if the removal has come first.
+        let _ = cluster.on(leader, demote).await;
+        for _ in 0..1_000 {
+            assert!(voters_now().len() >= 3, "after {delay:?}: {:?}", voters_now());
+            sleep(SECOND / 100).await;
+        }
+        assert!(!voters_now().contains(&drained));
+    }
+}
