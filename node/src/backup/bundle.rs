@@ -39,7 +39,7 @@ pub(super) fn encoded(parts: usize, pieces: Pieces) -> Pieces {
             None => (format::last_line(hasher).into(), None),
         }))
     };
-    stream::try_unfold(Some((pieces, Sha256::new())), move |state| next(state)).boxed()
+    stream::try_unfold(Some((pieces, Sha256::new())), next).boxed()
 }
 
 /// The heads of all groups in a file of any format, or why it is no whole backup. The first is that of the group 0.

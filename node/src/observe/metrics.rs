@@ -225,7 +225,7 @@ impl Replica {
     fn show_verdict(&self, shown: &mut Exposition) {
         let Some((age, health)) = self.last_verdict() else { return };
         let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
-        let verdicts = verdicts.map(|it| (label("verdict", &it), i64::from(health.verdict == Some(it))));
+        let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
         shown.gauges("cluster_verdict", "1 for the verdict on the whole cluster", verdicts);
         shown.gauge("cluster_verdict_age_seconds", "How long ago the members were asked", age.as_secs());
         let help = "How many more nodes may fail before a group loses its majority";
@@ -236,7 +236,7 @@ impl Replica {
             ("too_few_replicas", health.too_few_replicas.len()),
             ("moving", health.moving.len()),
         ];
-        let groups = groups.map(|(state, count)| (label("state", &state), count));
+        let groups = groups.map(|(state, count)| (label("state", state), count));
         shown.gauges("cluster_groups", "The groups of the whole cluster", groups);
     }
 

@@ -46,6 +46,7 @@ pub(super) struct Held {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // A round has few steps, and keeps none.
 pub(super) enum Step {
     /// Write this row.
     Record(GroupRow),
