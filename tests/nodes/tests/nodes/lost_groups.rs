@@ -4,7 +4,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{Consistency, GroupPlan, GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
 use openraft_node_simulation::{Ledger, Write};
 
-use crate::plans::{check, fill, health, settled, start};
+use crate::plans::{check, fill, health, settled, start, until};
 use crate::{Cluster, SECOND};
 
 async fn order(cluster: &Cluster, id: u64, group: u64, accepts_loss: bool, may_be_empty: bool) -> LostGroup {
@@ -202,11 +202,8 @@ async fn if_the_heir_dies_as_the_only_copy_the_group_goes_on_from_the_other_surv
     let (cluster, [heir, second, lost, gone, other]) = one_group(4, false).await;
     lose(&cluster, other, [lost, gone]).await;
     order(&cluster, other, 1, true, false).await;
-    while cluster.look(heir, |node| node.raft_node().plan().unwrap().groups.remove(0).wanted).unwrap()
-        != [heir]
-    {
-        sleep(SECOND / 100).await;
-    }
+    let wanted = || cluster.look(heir, |node| node.raft_node().plan().unwrap().groups.remove(0).wanted);
+    until(SECOND / 100, || wanted().unwrap() == [heir]).await;
     cluster.crash(heir);
     sleep(10 * SECOND).await;
     remove(&cluster, other, heir, true).await;

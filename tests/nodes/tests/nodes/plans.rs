@@ -44,6 +44,15 @@ pub(crate) async fn settled(
     panic!("the plan does not get there: {:?}", plan());
 }
 
+/// Looks every `pause`, for a minute.
+pub(crate) async fn until(pause: Duration, holds: impl Fn() -> bool) {
+    let mut left = 60 * SECOND;
+    while !holds() {
+        left = left.checked_sub(pause).expect("it happens within a minute");
+        sleep(pause).await;
+    }
+}
+
 pub(crate) fn groups_on(plan: &PlanStatus, id: u64) -> Vec<u64> {
     plan.groups.iter().filter(|group| group.voters.contains(&id)).map(|group| group.group).collect()
 }
@@ -368,9 +377,7 @@ async fn a_removal_that_was_decided_for_other_members_is_not_carried_out() {
         let (slow, drained) = (others[0], others[1]);
         cluster.on(leader, async move |node| node.raft_node().drain(drained).await).await.unwrap().unwrap();
         let voters_now = || cluster.look(leader, |node| node.groups().list().remove(0).voters).unwrap();
-        while !voters_now().contains(&successor) {
-            sleep(SECOND / 1_000).await;
-        }
+        until(SECOND / 1_000, || voters_now().contains(&successor)).await;
         cluster.machine(slow).disk().stall(SECOND * 3 / 2);
         sleep(delay).await;
         let demote = async move |node: openraft_node::Node<Ledger>| {
