@@ -6,7 +6,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The group that every node has.
-#[cfg(feature = "sled")]
 pub(crate) const GROUP: u64 = 0;
 
 /// What this crate requires of an application's types, in addition to `RaftTypeConfig`: node ids are `u64`,
