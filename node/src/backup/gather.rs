@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::BackupError;
 use super::bundle::{self, EMPTY_LINE, Pieces};
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup};
+use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::members::sets::named;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
@@ -45,12 +45,8 @@ impl Census {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> =
             groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
-        let twins = groups.array_windows().filter(|[one, other]| one.number == other.number);
-        if let Some([twin, _]) = twins.into_iter().next() {
-            return Err(format!(
-                "there are two groups with the number {}: destroy one of them first",
-                twin.number
-            ));
+        if let Some(twin) = number_of_twins(&groups) {
+            return Err(format!("there are two groups with the number {twin}: destroy one of them first"));
         }
         let source = |group: &FoundGroup<'_>| Some((group.number, self.source(group, is_stale)?));
         let sources: BTreeMap<u64, Source> = groups.iter().filter_map(source).collect();

@@ -11,7 +11,7 @@ use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup};
+use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::members::sets::named;
 
 /// What becomes of groups with the plan's numbers that the program has created.
@@ -73,8 +73,7 @@ impl Replica {
             ));
         }
         let census = self.census(None, CENSUS_WITHIN).await;
-        // A node with an empty directory may only lack its volume.
-        let answers = |id: &u64| census.answers.get(id).is_some_and(|it| it.store_id == census.members[id].0);
+        let answers = |id: &u64| census.answers_with(*id, Some(census.members[id].0));
         let silent: BTreeSet<u64> = census.members.keys().copied().filter(|id| !answers(id)).collect();
         if !silent.is_empty() {
             return Err(format!("{} must answer first", named("node", &silent)));
@@ -121,11 +120,8 @@ fn creator(census: &Census, layout: &Layout, cluster: ClusterId) -> Result<Optio
 pub(super) fn adopted(census: &Census, layout: &Layout) -> Result<Vec<(u64, GroupRow)>, String> {
     let mut groups = census.living_groups();
     groups.retain(|group| layout.groups().contains(&group.number));
-    if let Some([twin, _]) = groups.array_windows().find(|[one, other]| one.number == other.number) {
-        return Err(format!(
-            "there are two groups with the number {}: discard one of them first",
-            twin.number
-        ));
+    if let Some(twin) = number_of_twins(&groups) {
+        return Err(format!("there are two groups with the number {twin}: discard one of them first"));
     }
     groups.iter().map(|group| Ok((group.number, row_of(census, group, layout.replicas.into())?))).collect()
 }

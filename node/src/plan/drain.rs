@@ -100,8 +100,7 @@ fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
         ));
     }
     let takes_replicas = |other: &u64| {
-        let runs =
-            census.answers.get(other).is_some_and(|found| Some(found.store_id) == view.store_of(*other));
+        let runs = census.answers_with(*other, view.store_of(*other));
         *other != node && runs && view.state_of(*other) == Some(NodeState::Up)
     };
     let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());

@@ -101,8 +101,7 @@ impl Replica {
     pub(crate) fn check_drained(&self, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String> {
         let Some(view) = self.present_plan() else { return Ok(()) };
         let is_in_use = |node: &u64| {
-            let runs =
-                census.answers.get(node).is_some_and(|found| Some(found.store_id) == view.store_of(*node));
+            let runs = census.answers_with(*node, view.store_of(*node));
             runs && view.state_of(*node).is_some_and(|state| state != NodeState::Drained)
         };
         let in_use: BTreeSet<u64> = leaving.iter().copied().filter(is_in_use).collect();

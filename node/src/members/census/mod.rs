@@ -111,6 +111,11 @@ impl<'a> FoundGroup<'a> {
     }
 }
 
+/// A number that two of `groups` have. They must be in the order of their numbers.
+pub(crate) fn number_of_twins(groups: &[FoundGroup<'_>]) -> Option<u64> {
+    groups.array_windows().find(|[one, other]| one.number == other.number).map(|[twin, _]| twin.number)
+}
+
 impl Census {
     /// The groups that have not ended, by their numbers. Two groups with one number are both there.
     pub(crate) fn groups(&self) -> Vec<FoundGroup<'_>> {
@@ -181,6 +186,11 @@ impl Census {
             group.has_data() && self.planned.get(&group.number).is_none_or(is_current)
         });
         groups
+    }
+
+    /// Whether `node` answers with `store`. One with an empty directory may only lack its volume.
+    pub(crate) fn answers_with(&self, node: u64, store: Option<StoreId>) -> bool {
+        self.answers.get(&node).is_some_and(|found| Some(found.store_id) == store)
     }
 
     /// The members that do not answer.

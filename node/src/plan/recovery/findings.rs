@@ -141,7 +141,7 @@ impl Findings<'_> {
     }
 
     fn answers(&self, node: u64) -> bool {
-        self.census.answers.get(&node).is_some_and(|it| Some(it.store_id) == self.view.store_of(node))
+        self.census.answers_with(node, self.view.store_of(node))
     }
 
     /// Why a replica that is not among the survivors may still count.
