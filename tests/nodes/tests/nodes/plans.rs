@@ -368,17 +368,20 @@ async fn a_wanted_node_that_the_program_has_made_a_learner_votes_again() {
 /// The leader decides to remove a voter, and then waits for a slow member. Meanwhile the members change.
 #[tokio::test(start_paused = true)]
 async fn a_removal_that_was_decided_for_other_members_is_not_carried_out() {
-    for delay in (0..15).map(|tenths| tenths * SECOND / 10) {
+    for delay in (1..5).map(|halves| halves * SECOND / 2) {
         let cluster = start(4, GroupPlan::new(1, 3), false).await;
         let voters = settled(&cluster, 1, |_| true).await.groups.remove(0).voters;
         let successor = (1..=4).find(|id| !voters.contains(id)).unwrap();
         let leader = cluster.look(voters[0], |node| node.groups().list()[0].leader).unwrap().unwrap();
-        let others: Vec<u64> = voters.iter().copied().filter(|id| *id != leader).collect();
+        let mut others: Vec<u64> = voters.iter().copied().filter(|id| *id != leader).collect();
+        // With a slow leader of the group 0, nothing would be decided.
+        let of_the_plan = cluster.leader().await;
+        others.sort_by_key(|id| *id == of_the_plan);
         let (slow, drained) = (others[0], others[1]);
         cluster.on(leader, async move |node| node.raft_node().drain(drained).await).await.unwrap().unwrap();
         let voters_now = || cluster.look(leader, |node| node.groups().list().remove(0).voters).unwrap();
         until(SECOND / 1_000, || voters_now().contains(&successor)).await;
-        cluster.machine(slow).disk().stall(SECOND * 3 / 2);
+        cluster.machine(slow).disk().stall(delay + SECOND / 5);
         sleep(delay).await;
         let demote = async move |node: openraft_node::Node<Ledger>| {
             let change = openraft_node::MembershipChange::ReplaceVoters(voters.into_iter().collect());
