@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Method;
-use openraft_node::Backup;
+use openraft_node::{Backup, GroupInfo};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 
+use crate::client::Client;
 use crate::download::download_checked;
 use crate::exit::Failure;
 use crate::groups::groups_of;
 use crate::http::Call;
-use crate::options::{BackupOptions, ClusterOptions, RestoreOptions};
+use crate::options::{BackupOptions, RestoreOptions};
 use crate::progress::Progress;
-use crate::status::{answering, is_of_an_earlier_release};
+use crate::status::{is_of_an_earlier_release, node_status};
 use crate::wire;
 
 /// How long an endpoint may take to list its groups.
@@ -24,45 +25,41 @@ const GROUPS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
-    refuse_groups(&options.cluster).await?;
     let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
     let call = Call::new(Method::GET, path);
-    let written = download_checked(&options.cluster, &call, Some(&options.file), |new| {
-        Box::pin(async move { open(&new).await })
-    });
+    let written = download_checked(
+        &options.cluster,
+        &call,
+        Some(&options.file),
+        |client, serving| Box::pin(refuse_groups(client, serving)),
+        |new| Box::pin(async move { open(&new).await }),
+    );
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }
 
-/// Fails if an endpoint has groups and one runs release 0.2.0, which would give a backup without them.
-async fn refuse_groups(cluster: &ClusterOptions) -> Result<(), Failure> {
-    let client = cluster.client()?;
-    let statuses = answering(&client).await;
-    let says = |endpoint: &String, is_earlier: bool| {
-        let mut of_endpoint = statuses.iter().filter(|(asked, _)| asked == endpoint);
-        of_endpoint
-            .any(|(_, status)| status.as_ref().is_ok_and(|it| is_of_an_earlier_release(it) == is_earlier))
-    };
-    if client.endpoints().iter().all(|endpoint| says(endpoint, false)) {
+/// Fails if `serving` would give a backup without the groups of its cluster, as release 0.2.0 does. A node that does not name
+/// its release may have that one.
+async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
+    if node_status(client, serving).await.1.is_ok_and(|status| !is_of_an_earlier_release(&status)) {
         return Ok(());
     }
-    let asked =
-        client.endpoints().iter().map(|endpoint| timeout(GROUPS_WITHIN, groups_of(&client, endpoint)));
-    let lists = client.endpoints().iter().zip(join_all(asked).await);
-    let lists: Vec<_> =
-        lists.map(|(endpoint, answer)| (endpoint, answer.ok().and_then(Result::ok))).collect();
-    // A node that runs and does not name its release may have that one.
-    let earlier = lists
-        .iter()
-        .find(|(endpoint, list)| says(endpoint, true) || list.is_some() && !says(endpoint, false));
-    let holder = lists.iter().find_map(|(endpoint, list)| Some((endpoint, list.as_ref()?.first()?.group)));
-    match earlier.zip(holder) {
+    // Release 0.1.0 answers with an error: it has no groups.
+    let own = client.ask(serving, &Call::new(Method::GET, wire::GROUPS_PATH)).await;
+    let own = own.map_err(|error| format!("{serving} does not say whether it has groups: {error}"))?;
+    let own: Vec<GroupInfo> = serde_json::from_slice(&own.body).unwrap_or_default();
+    let others = client.endpoints().iter().filter(|endpoint| *endpoint != serving);
+    let lists = join_all(others.map(async |endpoint| {
+        Some((endpoint.as_str(), timeout(GROUPS_WITHIN, groups_of(client, endpoint)).await.ok()?.ok()?))
+    }));
+    let mut lists = [(serving, own)].into_iter().chain(lists.await.into_iter().flatten());
+    match lists.find_map(|(endpoint, list)| Some((endpoint, list.first()?.group))) {
         None => Ok(()),
-        Some(((earlier, _), (endpoint, group))) => Err(Failure::error(format!(
-            "the cluster has groups ({endpoint} has the group {group}), and a backup from {earlier} would have only the group 0: \
+        Some((endpoint, group)) => Err(format!(
+            "the cluster has groups ({endpoint} has the group {group}), and a backup from {serving} would have only the group 0: \
              upgrade that node first"
-        ))),
+        )),
     }
 }
 

@@ -25,11 +25,16 @@ use crate::wire::{self, ErrorBody};
 /// Reads a file that was just written, and says what it holds.
 type Check<T> = fn(PathBuf) -> BoxFuture<'static, Result<T, Failure>>;
 
+/// Judges the endpoint that has begun to answer. If this fails, the next one is asked.
+type Vet = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
+
 /// Sends `call` to one endpoint after the other, and copies the first successful answer to the file `output`,
 /// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
 /// breaks, this fails: another node cannot continue it, because its state may be that of another log index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
-    download_checked(cluster, call, output, |_| Box::pin(async { Ok(()) })).await.map(drop)
+    download_checked(cluster, call, output, |_, _| Box::pin(async { Ok(()) }), |_| Box::pin(async { Ok(()) }))
+        .await
+        .map(drop)
 }
 
 /// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check`
@@ -38,6 +43,7 @@ pub(crate) async fn download_checked<T>(
     cluster: &ClusterOptions,
     call: &Call,
     output: Option<&Path>,
+    vet: Vet,
     check: Check<T>,
 ) -> Result<Option<T>, Failure> {
     let output = output.filter(|file| file.as_os_str() != "-");
@@ -50,6 +56,10 @@ pub(crate) async fn download_checked<T>(
     for endpoint in silent_ones_last(&client).await {
         match open(client.http(), endpoint, call, patience).await {
             Ok(response) if response.status().is_success() => {
+                if let Err(reason) = vet(&client, endpoint).await {
+                    reasons.push(reason);
+                    continue;
+                }
                 let body = response.into_body();
                 return match output {
                     Some(file) => write_file(body, patience, file, progress, check).await,

@@ -245,16 +245,20 @@ async fn no_backup_is_taken_from_a_node_of_the_release_before_that_has_groups() 
     done(&endpoints, &["backup", &whole]).await;
     nodes[0].groups().lead(7).await.unwrap();
 
-    // That release lists its groups, and gives a backup of the group 0.
+    // That release lists its groups, and gives a backup of the group 0. It hangs until it is asked for that.
     let (groups, backup) = (nodes[0].raft_node().group_list(), std::fs::read(&whole).unwrap());
+    let (resume, mut resumed) = tokio::sync::watch::channel(false);
+    let list = async move || resumed.wait_for(|resumed| *resumed).await.map(|_| Json(groups)).unwrap();
     let routes = Router::new()
-        .route("/node/v1/groups", get(async move || Json(groups)))
-        .route("/node/v1/backup", get(async move || backup));
+        .route("/node/v1/groups", get(list))
+        .route("/node/v1/backup", get(async move || resume.send(true).map(|()| backup).unwrap()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let earlier = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move { openraft_node::axum::serve(listener, routes).await });
     assert!(failed(&earlier, &["backup", &partial]).await.contains("has the group 7"));
     assert!(!Path::new(&partial).exists());
+    let said = done(&format!("{earlier},{endpoints}"), &["backup", &whole, "--json"]).await;
+    assert_eq!(openraft_node::Backup::open(&whole).await.unwrap().groups, [7], "{said}");
     for node in nodes {
         node.shutdown().await.unwrap();
     }
