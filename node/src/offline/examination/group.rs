@@ -64,6 +64,9 @@ pub struct GroupExamination {
     /// Whether the state machine has the state up to `purged` in a place of its own.
     #[serde(skip)]
     pub(crate) has_own_snapshot: bool,
+    /// The store of the replica, if the directory has a record of the group.
+    #[serde(skip)]
+    pub(crate) store_id: Option<String>,
 }
 
 /// What a node has of a state on disk.

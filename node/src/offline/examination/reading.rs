@@ -36,6 +36,7 @@ pub(crate) async fn examine(
         group,
         group_id: record.and_then(GroupRecord::named_group).map(|id| id.to_string()),
         has_ended: record.is_some_and(|record| has_ended(record) && !is_in_doubt(record)),
+        store_id: record.map(|record| record.store_id.to_string()),
         ..GroupExamination::default()
     };
     let snapshots = store.snapshots(group);

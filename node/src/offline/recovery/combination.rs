@@ -35,6 +35,9 @@ pub struct Combination {
     pub(super) target: usize,
     #[serde(skip)]
     pub(super) taken: BTreeMap<u64, Taken>,
+    /// Whether a replica in `dir` gives way to one with another id. `losses` does not compare those.
+    #[serde(skip)]
+    replaces_other_id: bool,
 }
 
 /// A group that comes from another directory. Sources are indexes into the other directories, and the
@@ -76,6 +79,7 @@ impl Combination {
                 ],
                 target,
                 taken: BTreeMap::new(),
+                replaces_other_id: false,
             });
         }
         let found: Vec<_> = survivors.iter().map(|survivor| &survivor.examination).collect();
@@ -88,6 +92,11 @@ impl Combination {
                 (error, _) => error,
             }
         })
+    }
+
+    /// Whether a replica that is replaced may have something that the new cluster lacks.
+    pub(super) fn needs_a_copy(&self) -> bool {
+        self.replaces_other_id || !self.losses.is_empty()
     }
 
     pub(super) fn of_examined(found: &[&Examination]) -> Result<Self, RecoveryError> {
@@ -103,8 +112,9 @@ impl Combination {
         let (own, others) = (found[target], without(target));
         let sources = [&others[..], &[own]].concat();
         let plans: Vec<_> = others.iter().map(|source| RecoveryPlan::of(source, &sources)).collect();
-        let (groups, losses, cautions, taken) = Default::default();
-        let mut combination = Self { dir: own.dir.clone(), groups, losses, cautions, target, taken };
+        let (groups, losses, cautions, taken, replaces_other_id) = Default::default();
+        let mut combination =
+            Self { dir: own.dir.clone(), groups, losses, cautions, target, taken, replaces_other_id };
         let (mut choice, mut doubtful, mut outdated) =
             (Choice::of(own, &own_plan), BTreeSet::new(), BTreeSet::new());
         // A recovery of a group removes the lost nodes first. Their directories may hold that group under its old id.
@@ -113,15 +123,40 @@ impl Combination {
         for group in found.iter().flat_map(|one| &one.groups).map(|it| it.group).collect::<BTreeSet<_>>() {
             let has_ended =
                 |id: &Option<String>| found.iter().any(|one| one.destroyed.get(&group) == Some(id));
-            let rank = |one: &Examination, plan: &RecoveryPlan| {
+            let standing = |one: &Examination, plan: &RecoveryPlan| {
                 let replica = one.group(group).filter(|replica| !has_ended(&replica.group_id))?;
-                Some((id_of(replica).map_or(0, generation), plan.last_kept(group)?))
+                let last = plan.last_kept(group)?;
+                let is_named = replica
+                    .members
+                    .iter()
+                    .any(|member| member.id == one.id && member.store_id == replica.store_id);
+                Some((
+                    id_of(replica).map_or(0, generation),
+                    last,
+                    is_named && Some(last) >= replica.last_log_id,
+                ))
+            };
+            // A later id comes first, because a group that was emptied has a shorter log. But not by a replica that has only the
+            // beginning of its log, as a learner or by damage: one with an earlier id may have all of that, and more.
+            let all = sources
+                .iter()
+                .zip(plans.iter().chain([&own_plan]))
+                .filter_map(|(one, plan)| standing(one, plan));
+            let latest =
+                all.filter_map(|(generation, _, is_whole)| is_whole.then_some(generation)).max().unwrap_or(0);
+            let rank = |one: &Examination, plan: &RecoveryPlan| {
+                standing(one, plan).map(|(generation, last, _)| (generation.min(latest), last, generation))
             };
             let others =
                 (0..plans.len()).filter_map(|at| Some((rank(sources[at], &plans[at])?, Reverse(at))));
             let is_better = |(theirs, _): &(_, _)| group != GROUP && Some(*theirs) > rank(own, &own_plan);
             let (from, plan) = match others.max().filter(is_better) {
                 Some((_, Reverse(at))) => {
+                    let is_other = |mine: &GroupExamination| {
+                        sources[at].group(group).is_some_and(|it| it.group_id != mine.group_id)
+                    };
+                    combination.replaces_other_id |=
+                        own.group(group).is_some_and(|mine| !mine.has_ended && is_other(mine));
                     combination.taken.insert(group, Taken::of(group, at, &sources, &plans[at])?);
                     (sources[at], &plans[at])
                 }

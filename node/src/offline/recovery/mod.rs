@@ -298,11 +298,10 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`].
     pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
-        let Combination { target, taken, losses, .. } = Combination::of(&survivors)?;
+        let combination = Combination::of(&survivors)?;
+        let (needs_a_copy, Combination { target, taken, .. }) = (combination.needs_a_copy(), combination);
         let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
-        // What is lost may be in a replica that is replaced.
-        let copy =
-            recovery.copy.clone().or_else(|| (!losses.is_empty()).then(|| keep::free_place(&recovery.dir)));
+        let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::free_place(&recovery.dir)));
         Ok(Recovery { copy, ..recovery })
     }
 

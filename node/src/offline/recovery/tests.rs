@@ -407,6 +407,19 @@ fn a_combination_takes_no_replaced_id_and_no_destroyed_group_and_names_a_twin() 
 }
 
 #[test]
+fn a_later_id_counts_for_nothing_in_a_replica_that_has_only_the_beginning_of_its_log() {
+    let (old, new) = ("0001706c616e6e65", "0002706c616e6e65");
+    let halted = || dir("a", [log(0, 5), log(7, 54).named(old)]);
+    // The entries that it has do not name it yet.
+    let learner = |last| Examination { id: 2, ..dir("b", [log(0, 5), log(7, last).named(new)]) };
+    assert_eq!(combined(&[halted(), learner(15)]).0, "aa");
+    assert_eq!(combined(&[halted(), learner(60)]).0, "ab");
+    assert_eq!(combined(&[halted(), dir("b", [log(0, 5), log(7, 60).named(new).damaged(9..10)])]).0, "aa");
+    let replaced = Combination::of_examined(&[&halted(), &learner(60)]).unwrap();
+    assert!(replaced.needs_a_copy(), "nothing has compared the two replicas");
+}
+
+#[test]
 fn the_directory_that_becomes_the_node_fills_the_damage_of_a_longer_replica() {
     let (first, second) = (
         dir("a", [log(0, 6), log(7, 14).named("7")]),
