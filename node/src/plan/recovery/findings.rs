@@ -43,25 +43,23 @@ impl Findings<'_> {
             (LostState::HasMajority, "it has a majority".to_owned())
         } else if let Some(obstacle) = self.obstacle(group, &row, found) {
             (LostState::Refused, obstacle)
+        } else if let Some(older) = self.with_older_replicas(&row, found) {
+            row = older;
+            let (node, last) = best(&self.survivors(&row, found)).expect("each of them has an entry");
+            let lost = "All later writes are lost, which may be many";
+            let left = "only older replicas are left, or ones that had not caught up";
+            (
+                LostState::Recoverable,
+                format!("{left}. Node {node} has most, up to entry {}. {lost}", last.index),
+            )
         } else if let Some((node, last)) = best(&self.survivors(&row, found)) {
             let lost = "Later writes that only the lost nodes had are lost, also acknowledged ones";
             (
                 LostState::Recoverable,
                 format!("node {node} has most of it, up to entry {}. {lost}", last.index),
             )
-        } else if let Some(older) = self.with_older_replicas(&row, found) {
-            row = older;
-            let (node, last) = best(&self.survivors(&row, found)).expect("each of them has an entry");
-            let lost = "All later writes are lost, which may be many";
-            (
-                LostState::Recoverable,
-                format!(
-                    "only older replicas are left. Node {node} has most, up to entry {}. {lost}",
-                    last.index
-                ),
-            )
         } else {
-            (LostState::NothingLeft, nothing_left(group, &row))
+            self.nothing_left(group, &row)
         };
         let survivors = self.survivors(&row, found);
         (
@@ -79,8 +77,8 @@ impl Findings<'_> {
         self.view.claimants(row).into_iter().filter_map(last).collect()
     }
 
-    /// The row in which other replicas count than the claimed ones: those that the group has removed while their nodes were
-    /// away, or else those that the last recovery has halted.
+    /// The row in which other replicas count than the claimed ones, if they have more: those that the group has removed while
+    /// their nodes were away, or those that a recovery has halted.
     fn with_older_replicas(&self, row: &GroupRow, found: &[FoundGroup<'_>]) -> Option<GroupRow> {
         let claim = |(node, held): (&u64, &&HeldReplica)| {
             let node_store =
@@ -98,12 +96,17 @@ impl Findings<'_> {
                 ..row.clone()
             })
         };
+        let last_in = |row: &GroupRow| best(&self.survivors(row, found)).map(|(_, last)| last);
+        // A group that was emptied has a shorter log than before. But a replica whose own log does not name it yet has only
+        // the beginning of its group's log, which a halted one may have all of.
+        let is_named = |(node, held): (&u64, &&HeldReplica)| {
+            held.store_id.is_some() && held.stores.get(node) == held.store_id.as_ref()
+        };
+        let has_caught_up = with_id(found, row.id()).is_some_and(|own| own.replicas.iter().any(is_named));
+        let ids = row.replaced.iter().copied().filter(|_| !has_caught_up).chain(row.id());
         // A replica of an incomplete group has no data.
-        row.id()
-            .into_iter()
-            .chain(row.replaced.last().copied())
-            .filter(|_| row.is_complete())
-            .find_map(with_claims)
+        let older = ids.filter(|_| row.is_complete()).filter_map(with_claims).max_by_key(last_in);
+        older.filter(|older| last_in(older) > last_in(row))
     }
 
     fn progress(&self, group: u64, row: &GroupRow, recovery: &Recovering) -> (LostState, String) {
@@ -135,9 +138,35 @@ impl Findings<'_> {
                 return (LostState::Recoverable, detail);
             }
             (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
-            (_, Choice::Nothing) => return (LostState::NothingLeft, nothing_left(group, row)),
+            (_, Choice::Nothing) => return self.nothing_left(group, row),
         };
         (LostState::UnderWay, detail)
+    }
+
+    /// Any member may have an older replica, so all must answer.
+    fn nothing_left(&self, group: u64, row: &GroupRow) -> (LostState, String) {
+        let silent: BTreeSet<u64> = self.view.node_ids().filter(|node| !self.answers(*node)).collect();
+        if !silent.is_empty() {
+            let advice = "Start what can be started, and remove what is lost with `raftctl member remove`";
+            let silent = named("node", &silent);
+            return (
+                LostState::Refused,
+                format!(
+                    "no member that answers has its data, but {silent} may have an older replica. {advice}"
+                ),
+            );
+        }
+        let aside = match row.replaced.is_empty() {
+            true => String::new(),
+            false => format!(
+                ". An earlier recovery may have left older data in directories set-aside-group-{group}-N"
+            ),
+        };
+        let lost = "If it begins empty, all of that is lost";
+        (
+            LostState::NothingLeft,
+            format!("no member of the cluster has a replica with its data. {lost}{aside}"),
+        )
     }
 
     fn answers(&self, node: u64) -> bool {
@@ -209,16 +238,4 @@ fn with_id<'a, 'b>(found: &'a [FoundGroup<'b>], id: Option<ClusterId>) -> Option
 
 fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
     survivors.iter().map(|(node, last)| (*node, *last)).max_by_key(|(node, last)| (*last, Reverse(*node)))
-}
-
-fn nothing_left(group: u64, row: &GroupRow) -> String {
-    let aside = match row.replaced.is_empty() {
-        true => String::new(),
-        false => {
-            format!(". An earlier recovery may have left older data in directories set-aside-group-{group}-N")
-        }
-    };
-    format!(
-        "no member of the cluster has a replica with its data. If it begins empty, all of that is lost{aside}"
-    )
 }

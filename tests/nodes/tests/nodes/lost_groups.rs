@@ -215,6 +215,47 @@ async fn if_the_heir_dies_as_the_only_copy_the_group_goes_on_from_the_other_surv
 }
 
 #[tokio::test(start_paused = true)]
+async fn if_the_heir_dies_while_a_learner_catches_up_the_group_goes_on_from_the_other_survivor() {
+    let (cluster, [heir, second, lost, gone, other]) = one_group(4, false).await;
+    for name in 2..=40 {
+        cluster.client().group(1).write(Write::filling(name, 0, 200_000)).await.unwrap();
+    }
+    sleep(SECOND).await;
+    lose(&cluster, other, [lost, gone]).await;
+    order(&cluster, other, 1, true, false).await;
+    let has_entries =
+        |node: &Node<Ledger>| node.group(1).is_some_and(|it| it.status().last_log_index.is_some());
+    until(SECOND / 10_000, || cluster.look(other, has_entries).unwrap()).await;
+    cluster.partition(&[heir]);
+    cluster.crash(heir);
+    sleep(10 * SECOND).await;
+    let last = cluster.look(other, |node| node.group(1).unwrap().status().last_log_index).unwrap();
+    assert!(last < Some(40), "the learner has only a part: {last:?}");
+    remove(&cluster, other, heir, true).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(found.survivors.contains_key(&second), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(cluster.client_of([other]).group(1).read(0, Consistency::Linearizable).await, Ok(Some(40)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_group_begins_empty_while_a_member_is_silent() {
+    let (cluster, [lost, other, silent, ..]) = one_group(1, false).await;
+    cluster.crash(lost);
+    remove(&cluster, other, lost, true).await;
+    cluster.crash(silent);
+    let refused = order(&cluster, other, 1, true, true).await;
+    assert!(
+        refused.state == LostState::Refused && refused.detail.contains(&format!("node {silent}")),
+        "{refused:?}"
+    );
+    cluster.restart(silent).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert_eq!(look(&cluster, other, 1).await.state, LostState::NothingLeft);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_that_was_shown_with_a_survivor_does_not_begin_empty_when_that_is_lost() {
     let (cluster, [survivor, lost, gone, other, _]) = one_group(3, false).await;
     lose(&cluster, other, [lost, gone]).await;
