@@ -50,6 +50,9 @@ pub(crate) struct HeldReplica {
     /// Whether its own log says that a plan has made the group.
     #[serde(default)]
     pub(crate) is_planned: bool,
+    /// How many groups that plan had.
+    #[serde(default)]
+    pub(crate) plan_size: Option<u16>,
     #[serde(default)]
     pub(crate) last_log: Option<LogId<u64>>,
     pub(crate) unfit: Option<Unfit>,
@@ -138,7 +141,9 @@ impl Replica {
         let groups = self.host.group_statuses().into_iter();
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
         let held = |(group, status)| {
-            let held = HeldReplica { is_planned: is_planned(group), ..HeldReplica::of(group, status) };
+            let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
+            let held =
+                HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) };
             match self
                 .host
                 .groups()

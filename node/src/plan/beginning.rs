@@ -99,6 +99,13 @@ fn creator(census: &Census, layout: &Layout, cluster: ClusterId) -> Result<Optio
     let held = || census.answers.values().flat_map(|node| &node.groups);
     // A recovery may have kept planned groups, and lost the entries of the plan.
     let kept: BTreeSet<u64> = held().filter(|held| held.is_planned).map(|held| held.info.group).collect();
+    // With another number of groups, keys would not be found in theirs.
+    if let Some(size) = held().filter_map(|held| held.plan_size).find(|size| *size != layout.slots.groups) {
+        let asked = layout.slots.groups;
+        return Err(format!(
+            "the groups are of a plan of {size} groups, and this program asks for {asked}: start it with {size}"
+        ));
+    }
     if let Some(last) = kept.last().filter(|last| !layout.groups().contains(last)) {
         return Err(format!(
             "the group {last} was in a larger plan: run the program that asked for that one"

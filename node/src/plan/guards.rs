@@ -19,6 +19,11 @@ impl Planning {
         self.tables.table(group).get(OPEN).is_some()
     }
 
+    /// How many groups the plan had that has made `group`.
+    pub(crate) fn size_known_by(&self, group: u64) -> Option<u16> {
+        rows::read(&self.tables.table(group), OPEN)
+    }
+
     /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
     /// given up until it is complete, unless the plan has adopted it. Another group with its number is a twin.
     pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {

@@ -10,7 +10,8 @@ pub(super) const LAYOUT: PlanKey = (0, 0);
 /// The kinds of rows whose number is that of a node, or of a group.
 pub(super) const NODE: u8 = 1;
 pub(super) const GROUP: u8 = 2;
-/// An empty row in the table of a planned group itself: the plan has committed that the group is complete.
+/// A row in the table of a planned group itself: the plan has committed that the group is complete. It has the number of
+/// groups in that plan, or nothing.
 pub(super) const OPEN: PlanKey = (3, 0);
 
 /// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must

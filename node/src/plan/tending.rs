@@ -6,7 +6,7 @@ use openraft_adapters::{PlanEdit, PlanTable};
 use openraft_engine::{BasicNode, ChangePrecondition, LogId, MembershipChange};
 
 use super::retirement::Retirement;
-use super::rows::OPEN;
+use super::rows::{self, OPEN};
 use super::steps::{Held, Step};
 use super::view::View;
 use crate::erased::groups::AnyGroups;
@@ -36,7 +36,10 @@ impl Tended<'_> {
                 groups.drop_abandoned(group, id).await.map_err(|error| error.to_string())
             }
             Step::DropEmpty => groups.drop_empty(group).await.map_err(|error| error.to_string()),
-            Step::Open => self.write(&[PlanTable::default().edit(OPEN, Some(Vec::new()))]).await.map(drop),
+            Step::Open => self
+                .write(&[rows::write(&PlanTable::default(), OPEN, &self.view.layout.slots.groups)])
+                .await
+                .map(drop),
             Step::DropIfRemoved => {
                 groups.drop_if_removed(group).await;
                 Ok(())

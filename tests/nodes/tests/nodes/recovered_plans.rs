@@ -1,7 +1,11 @@
 //! What a plan does after its cluster was recovered from what is left of its directories.
 
+use std::sync::atomic::{AtomicU16, Ordering};
+
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Combination, Consistency, GroupPlan, NodeState, PlanStatus, RecoveryError, Survivor};
+use openraft_node::{
+    Combination, Consistency, GroupPlan, NodeBuilder, NodeState, OfApp, PlanStatus, RecoveryError, Survivor,
+};
 use openraft_node_simulation::Write;
 
 use crate::plans::{check, fill, groups_on, settled, start};
@@ -93,6 +97,41 @@ async fn a_recovery_that_cuts_the_group_0_keeps_the_plan_and_makes_no_group_anew
         assert!(groups_on(&plan, 1).len() + 1 >= kept.len(), "one bit costs one group at most: {plan:?}");
     }
     assert!(older > 0, "no recovery has cut the plan");
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_whose_plan_a_recovery_has_lost_get_no_plan_of_another_size() {
+    static GROUPS: AtomicU16 = AtomicU16::new(2);
+    let build =
+        |_, builder: NodeBuilder<_, OfApp<_>>| builder.plan(GroupPlan::new(GROUPS.load(Ordering::SeqCst), 3));
+    let cluster = Cluster::start_with(3, 1, build).await;
+    settled(&cluster, 1, |_| true).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    GROUPS.store(4, Ordering::SeqCst);
+    let (machine, segment) = (cluster.machine(1), file("log/00000001.segment"));
+    let image = machine.disk().copy(Cluster::DIRECTORY.as_ref()).unwrap();
+    let mut refusals = 0;
+    for bit in (0..16).map(|at| 800 + at * 2_008) {
+        cluster.crash(1);
+        machine.disk().put(Cluster::DIRECTORY.as_ref(), &image);
+        machine.disk().flip_bit(&segment, machine.disk().used_blocks(&segment)[0], bit);
+        if recover(&cluster).await.is_ok() {
+            let begin = async |node: openraft_node::Node<_>| {
+                node.raft_node().raise_version(None).await?;
+                node.raft_node().begin_plan(4, 3).await
+            };
+            let begun = cluster.on(1, begin).await.unwrap();
+            refusals +=
+                usize::from(begun.is_err_and(|error| error.to_string().contains("a plan of 2 groups")));
+            sleep(10 * SECOND).await;
+            assert!(
+                plan(&cluster).is_none_or(|plan| plan.slots.groups == 2),
+                "bit {bit}: {:?}",
+                plan(&cluster)
+            );
+        }
+    }
+    assert!(refusals > 0, "no recovery has cut the plan");
 }
 
 #[tokio::test(start_paused = true)]
