@@ -44,7 +44,7 @@ pub use directory::aside::set_aside;
 pub use directory::error::OpenError;
 pub use legacy::going_back::{GoBackError, Release};
 pub use log::SledLog;
-pub use opening::SledOptions;
+pub use opening::{SledOptions, owner_of};
 pub use openraft_log_store::LogMetrics;
 pub use snapshot::{SledSnapshots, SnapshotWriter};
 #[doc(hidden)]

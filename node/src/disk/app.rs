@@ -16,8 +16,8 @@ use super::error::StateError;
 /// The database also keeps a few *records* for the library: pairs of bytes, which say what is applied and which
 /// sessions clients have. Give them a table of their own.
 ///
-/// All calls run on threads that may block. `apply`, `sync` and `restore` are called one at a time. Views are
-/// opened and used beside them, each on one thread. The value is dropped after its last view.
+/// All calls but `enter_service` run on threads that may block. `apply`, `sync` and `restore` are called one at a
+/// time. Views are opened and used beside them, each on one thread. The value is dropped after its last view.
 pub trait DiskApp: Protocol + Sized {
     /// A read transaction.
     type View;
@@ -95,6 +95,13 @@ pub trait DiskApp: Protocol + Sized {
         let _ = view;
         Ok(None)
     }
+
+    /// Called when this database has become the state of its replica: at the start, and after a snapshot. It has had
+    /// no command since it was opened, and from now on it gets all of them.
+    ///
+    /// The node also opens databases that it only prepares, and may apply commands to those. So if `apply` tells the
+    /// rest of your program what has changed, let it begin with that here. This call must not block.
+    fn enter_service(&self) {}
 
     /// Whether the files are opened through `adapters::system::fs`, which a simulation replaces.
     #[doc(hidden)]

@@ -179,7 +179,9 @@ impl<A: DiskApp> DiskMachine<A> {
                 (opened, size)
             })
             .await;
-        let had_one = self.state.replace(opened);
+        let opened = Arc::new(opened);
+        let had_one = self.state.replace(opened.clone());
+        opened.database().typed::<A>().enter_service();
         self.state.gauges.note_plan(sessions.plan());
         self.ledger = Some(Ledger { position: stored.position.clone(), sessions });
         self.unsynced = Unsynced::default();

@@ -61,11 +61,20 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
     }
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        self.look(|view| A::query(view, query)).await
+    }
+}
+
+impl<A: DiskApp> DiskReader<A> {
+    async fn look<T: Send + 'static>(
+        self: Arc<Self>,
+        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, ReadError> {
         let turn = self.queries.clone().acquire_owned().await;
         let work = move || {
             // The work holds the turn, because it goes on if the caller gives up.
             let (_turn, opened) = (turn, self.state.current()?);
-            let answer = opened.database().typed::<A>().view().and_then(|view| A::query(&view, query));
+            let answer = opened.database().typed::<A>().view().and_then(|view| look(&view));
             answer.map_err(|error| self.state.read_failed(&opened, &error))
         };
         LOOKS.run(false, work).await.map_err(unavailable)
@@ -73,6 +82,23 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 }
 
 impl<A: DiskApp> Group<A> {
+    /// Like [`read`](Self::read), with a function in the place of a query: for reads that only this program makes.
+    /// `look` runs on a thread that may block.
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.confirm(consistency).await?;
+        downcast::<A, DiskReader<A>>(self.state().clone()).look(look).await
+    }
+
     /// Streams what `write` writes from a view of this replica's state, as soon as that is as new as
     /// `consistency` requires. `write` runs on a thread of its own, and blocks while the stream is not read. In
     /// a route, give the stream to `axum::body::Body::from_stream`.
@@ -110,6 +136,18 @@ impl<A: DiskApp> Group<A> {
 }
 
 impl<A: DiskApp> Node<A> {
+    /// Calls `look` with a view of the state of the group 0; see [`Group::read_with`].
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read).
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.own().read_with(consistency, look).await
+    }
+
     /// Streams a large answer from the state of the group 0; see [`Group::stream`].
     ///
     /// # Errors

@@ -150,6 +150,16 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 }
 
+/// The node id, as it is displayed, and the cluster name with which `dir` was made. `None` if it has no store yet.
+/// This reads one small file, and takes no lock.
+///
+/// # Errors
+/// If that file cannot be read, or the directory has other files and no store.
+pub fn owner_of(dir: &Path) -> Result<Option<(String, String)>, OpenError> {
+    let marker = if fs::exists(dir) { Marker::read(dir)? } else { None };
+    Ok(marker.map(|marker| (marker.node, salvage::unquote(&marker.cluster).unwrap_or(marker.cluster))))
+}
+
 /// Locks the directory of a node. If it has no store yet, begins one and returns its id too.
 fn lock_for_node(
     disk: Arc<dyn Disk>,

@@ -91,7 +91,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
 }
 
 /// The text that `{:?}` shows as `quoted`.
-fn unquote(quoted: &str) -> Option<String> {
+pub(super) fn unquote(quoted: &str) -> Option<String> {
     let mut chars = quoted.strip_prefix('"')?.strip_suffix('"')?.chars();
     let mut text = String::new();
     while let Some(next) = chars.next() {

@@ -4,7 +4,7 @@ use std::fs;
 
 use openraft_adapters::engine::Vote;
 use openraft_adapters::{IdentityStore, flushed};
-use openraft_storage_sled::{OpenError, SledOptions, SledStore};
+use openraft_storage_sled::{OpenError, SledOptions, SledStore, owner_of};
 
 use crate::support::{SEGMENT, T, append, format, id, open, options, read_all, run, state_format};
 
@@ -31,6 +31,14 @@ async fn reopening_keeps_everything() {
     assert_eq!(store.get_app("other").unwrap(), None);
     assert_eq!((read_all(&store.log(1), 0).await, read_all(&store.log(2), 0).await), before);
     assert!(read_all(&store.log(3), 0).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_directory_names_its_owner_also_while_it_is_open() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), "a \"quoted\" name");
+    assert_eq!(owner_of(&dir.path().join("new")).unwrap(), None);
+    let _store = SledStore::<T>::open(dir.path(), SledOptions::new(7, name)).unwrap();
+    assert_eq!(owner_of(dir.path()).unwrap(), Some(("7".to_owned(), name.to_owned())));
 }
 
 #[tokio::test]
