@@ -31,13 +31,19 @@
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
 //! - [`Stop`]: the signals that end the program.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
+//! - [`make_room_for_connections`]: the limit on open files.
+//! - [`DemoNodes`]: several nodes on one machine.
 
 mod access;
 mod cluster_list;
+mod demo;
 mod failures;
+mod open_files;
 mod signals;
 
 pub use access::{AccessOptions, NodeAccess};
 pub use cluster_list::{ClusterList, ClusterListError, listed_node};
+pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
+pub use open_files::make_room_for_connections;
 pub use signals::Stop;

@@ -29,10 +29,10 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::exit::Failure;
-use crate::open_files::make_room_for_connections;
 use crate::wire::Consistency;
 use openraft_ctl::access::Access;
 use openraft_ctl::serve::Stop;
+use openraft_ctl::serve::make_room_for_connections;
 use openraft_ctl::status::node_status;
 
 use history::{Clock, History};

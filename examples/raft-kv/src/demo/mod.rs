@@ -3,11 +3,9 @@
 //! # Layout
 //!
 //! - `directory`: where they keep their data, and which ports that data belongs to.
-//! - `nodes`: the processes.
 //! - this file: waiting, showing, stopping.
 
 mod directory;
-mod nodes;
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -17,11 +15,10 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::say;
 use crate::table::{Found, Table};
-use openraft_ctl::serve::Stop;
+use openraft_ctl::serve::{DemoNodes, Stop};
 use openraft_ctl::status::node_status;
 
-use directory::DemoDirectory;
-use nodes::Nodes;
+use directory::{DemoDirectory, NODES};
 
 /// How often the nodes are asked while the table is shown.
 const REFRESH: Duration = Duration::from_millis(500);
@@ -36,7 +33,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
     let mut stop = Stop::listen()?;
     let directory = DemoDirectory::open(&options.dir, options.base_port)?;
-    let mut nodes = Nodes::start(&directory)?;
+    let cluster = directory.cluster()?.to_string();
+    let mut nodes = DemoNodes::start((1..=NODES).map(|id| {
+        let (data, address) = (directory.data(id).display().to_string(), directory.address(id));
+        let arguments =
+            ["serve", "--id", &id.to_string(), "--data", &data, "--listen", &address, "--cluster", &cluster];
+        (arguments.map(str::to_owned).into(), directory.log(id))
+    }))?;
     let result = tokio::select! {
         biased;
         () = stop.wanted() => Ok(()),
@@ -47,7 +50,7 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
     result
 }
 
-async fn show(directory: &DemoDirectory, nodes: &mut Nodes) -> Result<(), Failure> {
+async fn show(directory: &DemoDirectory, nodes: &mut DemoNodes) -> Result<(), Failure> {
     say(format!(
         "starting three nodes in {}, their logs are node-N.log there\n",
         directory.path().display()
@@ -72,7 +75,7 @@ async fn show(directory: &DemoDirectory, nodes: &mut Nodes) -> Result<(), Failur
     }
 }
 
-async fn wait_for_leader(client: &Client, nodes: &mut Nodes) -> Result<(), Failure> {
+async fn wait_for_leader(client: &Client, nodes: &mut DemoNodes) -> Result<(), Failure> {
     let mut show_reasons_at = Some(Instant::now() + SLOW_START);
     loop {
         if let Some(failure) = nodes.start_failure() {
@@ -100,7 +103,7 @@ async fn statuses(client: &Client) -> Vec<Found> {
 
 /// Commands for the user to try.
 fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
-    let program = nodes::program()?;
+    let program = DemoNodes::program()?;
     let program = program.display();
     let addresses = directory.addresses();
     let (all, second, third) = (addresses.join(","), &addresses[1], &addresses[2]);

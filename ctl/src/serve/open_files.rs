@@ -10,7 +10,7 @@ const MAX_CONNECTIONS: u64 = 16_384;
 
 /// Raises the soft limit on open files, which is often 1,024, as far as the hard limit allows. Returns how
 /// many connections there may be.
-pub(crate) fn make_room_for_connections() -> usize {
+pub fn make_room_for_connections() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
     connections(if raised { maximum } else { current })

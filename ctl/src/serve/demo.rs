@@ -1,4 +1,4 @@
-//! The demo's processes: `serve` of this same program, each with its log in a file.
+//! The processes of a demo: this same program, each with its log in a file.
 //!
 //! A node stops when its standard input ends, and the demo holds the other end. So no node outlives the demo,
 //! even if it is killed. Each node has its own process group, so that Ctrl-C reaches only the demo, which
@@ -14,16 +14,16 @@ use tokio::process::{Child, Command};
 
 use crate::exit::Failure;
 
-use super::directory::{DemoDirectory, NODES};
-
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The three processes.
-pub(super) struct Nodes {
+/// Nodes that run as processes of this program, and end with it.
+#[derive(Debug)]
+pub struct DemoNodes {
     nodes: Vec<DemoNode>,
 }
 
+#[derive(Debug)]
 struct DemoNode {
     id: u64,
     child: Child,
@@ -33,29 +33,39 @@ struct DemoNode {
     ended: Option<ExitStatus>,
 }
 
-/// The program that runs.
-pub(super) fn program() -> Result<PathBuf, Failure> {
-    std::env::current_exe().map_err(|e| Failure::error(format!("this program's own file is not known: {e}")))
-}
+impl DemoNodes {
+    /// The file of the program that runs.
+    ///
+    /// # Errors
+    /// If the system does not say.
+    pub fn program() -> Result<PathBuf, Failure> {
+        std::env::current_exe()
+            .map_err(|e| Failure::error(format!("this program's own file is not known: {e}")))
+    }
 
-impl Nodes {
-    /// Starts all of them.
-    pub(super) fn start(directory: &DemoDirectory) -> Result<Self, Failure> {
-        let nodes = (1..=NODES).map(|id| DemoNode::start(directory, id)).collect::<Result<_, _>>()?;
-        Ok(Self { nodes })
+    /// Starts the nodes 1, 2 and so on, each with its arguments and the file for its log. They also get
+    /// `--stop-with-stdin`, for [`Stop::with_stdin`](super::Stop::with_stdin).
+    ///
+    /// # Errors
+    /// If a log cannot be opened, or a process not started.
+    pub fn start(nodes: impl IntoIterator<Item = (Vec<String>, PathBuf)>) -> Result<Self, Failure> {
+        let nodes = (1..).zip(nodes).map(|(id, (arguments, log))| DemoNode::start(id, &arguments, log));
+        Ok(Self { nodes: nodes.collect::<Result<_, _>>()? })
     }
 
     /// Why a node ended before there was a leader, from its log.
-    pub(super) fn start_failure(&mut self) -> Option<Failure> {
+    pub fn start_failure(&mut self) -> Option<Failure> {
         let node = self.nodes.iter_mut().find_map(|node| node.newly_ended().then_some(node))?;
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
         let last = log.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
-        let last = last.strip_prefix("raft-kv: ").unwrap_or(last);
+        let name =
+            Self::program().ok().and_then(|program| Some(format!("{}: ", program.file_name()?.display())));
+        let last = last.strip_prefix(&name.unwrap_or_default()).unwrap_or(last);
         Some(Failure::error(format!("node {} ended: {last} (its log is {})", node.id, node.log.display())))
     }
 
     /// A sentence for each node that has ended since the last call.
-    pub(super) fn report_ended(&mut self) -> String {
+    pub fn report_ended(&mut self) -> String {
         let mut text = String::new();
         for node in &mut self.nodes {
             if node.newly_ended() {
@@ -66,12 +76,12 @@ impl Nodes {
     }
 
     /// For each node that is down, how to start it by hand.
-    pub(super) fn how_to_restart(&self) -> String {
+    pub fn how_to_restart(&self) -> String {
         self.nodes.iter().filter(|node| node.ended.is_some()).map(DemoNode::exit_notice).collect()
     }
 
     /// Tells all nodes to stop, waits, and kills those that still run.
-    pub(super) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         for node in &mut self.nodes {
             drop(node.child.stdin.take());
         }
@@ -85,24 +95,12 @@ impl Nodes {
 }
 
 impl DemoNode {
-    fn start(directory: &DemoDirectory, id: u64) -> Result<Self, Failure> {
+    fn start(id: u64, arguments: &[String], log: PathBuf) -> Result<Self, Failure> {
         let failed = |e| Failure::error(format!("node {id} cannot be started: {e}"));
-        let program = program()?;
-        let arguments = [
-            "serve".to_owned(),
-            "--id".to_owned(),
-            id.to_string(),
-            "--data".to_owned(),
-            directory.data(id).display().to_string(),
-            "--listen".to_owned(),
-            directory.address(id),
-            "--cluster".to_owned(),
-            directory.cluster()?.to_string(),
-        ];
-        let log = directory.log(id);
+        let program = DemoNodes::program()?;
         let file: File = OpenOptions::new().create(true).append(true).open(&log).map_err(failed)?;
         let child = Command::new(&program)
-            .args(&arguments)
+            .args(arguments)
             .arg("--stop-with-stdin")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
