@@ -44,6 +44,21 @@ summary() {
     echo "== all: $(took $SECONDS)${not_checked[*]:+; left out: ${not_checked[*]}}"
 }
 
+# Sets `etcd` to a directory with etcd and etcdctl of Debian 13, which has release 3.5. They are unpacked, not installed.
+unpack_etcd() {
+    local root=$programs/../etcd mirror options
+    etcd=$root/usr/bin
+    [ ! -x "$etcd/etcdctl" ] || return 0
+    [ -n "$(apt-cache pkgnames | head -1)" ] || apt-get update -qq || return
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    mkdir -p "$root/apt/partial"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >"$root/trixie.list"
+    options=(-qq -o Dir::Etc::SourceList="$root/trixie.list" -o Dir::Etc::SourceParts=/dev/null -o Dir::State::Lists="$root/apt"
+        -o Dir::Cache="$root/apt" -o Dir::State::status=/dev/null -o APT::Sandbox::User="$(id -un)")
+    apt-get "${options[@]}" update && (cd "$root" && apt-get "${options[@]}" download etcd-server etcd-client) &&
+        dpkg -x "$root"/etcd-server_*.deb "$root" && dpkg -x "$root"/etcd-client_*.deb "$root" && rm -r "$root/apt" "$root"/*.deb
+}
+
 # Installs the Debian package $2 unless the program $1 is there.
 need() {
     command -v "$1" >/dev/null && return

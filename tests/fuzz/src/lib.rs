@@ -12,6 +12,7 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
         openraft_storage_sled::fuzzing::DECODERS,
         openraft_node::fuzzing::DECODERS,
         raft_kv::fuzzing::DECODERS,
+        raft_meta::fuzzing::DECODERS,
         raftexample::fuzzing::DECODERS,
     ]
     .into_iter()

@@ -8,7 +8,7 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 10] = [
+pub const WALKED: [&str; 11] = [
     "README.md",
     "docs/getting-started.md",
     "docs/operating.md",
@@ -19,6 +19,7 @@ pub const WALKED: [&str; 10] = [
     "examples/raftexample/README.md",
     "examples/graph-partitions/README.md",
     "examples/lock-service/README.md",
+    "examples/raft-meta/README.md",
 ];
 
 /// Pages with blocks that are not walked, and why not.

@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# The real etcdctl on three members of raft-meta. A watch, a lease and a lock stay while the leader is killed.
+# Usage: meta-etcdctl.sh RAFT_META ETCDCTL
+set -euo pipefail
+meta=$1 etcdctl=(env -i "$2" --command-timeout 20s)
+# shellcheck source=.ci/meta-members.sh
+. "$(dirname "$0")/meta-members.sh"
+
+ctl() {
+    "${etcdctl[@]}" --endpoints "$endpoints" "$@"
+}
+
+values() {
+    ctl get --print-value-only "$@"
+}
+
+# keep NAME ARGUMENTS...: runs etcdctl in the background, with its output in the file NAME.
+keep() {
+    "${etcdctl[@]}" --endpoints "$endpoints" "${@:2}" </dev/null >"$dir/$1" 2>"$dir/$1.log" &
+    pids[$1]=$!
+}
+
+swap() {
+    printf '%s\n' "value(\"city/1\") = \"$1\"" "" "put city/1 $2" "" "get city/1" "" | ctl txn
+}
+
+say "keys, history and transactions"
+keep watcher watch --prefix city/ --rev 1
+now prints OK ctl put city/1 Oslo
+now prints OK ctl put city/2 Bern
+now prints "Bern Oslo" values --prefix city/ --sort-by VALUE --order ASCEND
+now prints "SUCCESS OK" swap Oslo Rome
+now prints "FAILURE city/1 Rome" swap Oslo Riga
+now prints Oslo values city/1 --rev 3
+now prints "1 city/2 Bern" ctl del --prev-kv city/2
+seen="PUT city/1 Oslo PUT city/2 Bern PUT city/1 Rome DELETE city/2"
+within 30 prints "$seen" cat "$dir/watcher"
+now ctl compaction --physical 4
+now mentions "has been compacted" values city/1 --rev 3
+
+say "members"
+now mentions "(started.*){3}" ctl member list
+now mentions "(is healthy.*){3}" ctl endpoint health --cluster
+now mentions "3\.5\.30" ctl endpoint status
+now prints "" ctl alarm list
+now mentions Unimplemented ctl auth enable
+heir=$(($(leader) % 3 + 1))
+now mentions "Leadership transferred" ctl move-leader "$(ctl member list | grep ", m$heir," | cut -d, -f1)"
+within 30 prints $heir leader
+
+say "a watch, a lease and a lock, while the leader is killed three times"
+lease=$(ctl lease grant 10 | cut -d' ' -f2)
+keep renewer lease keep-alive "$lease"
+now prints OK ctl put --lease "$lease" city/3 Kyiv
+keep holder lock door
+within 30 test -s "$dir/holder"
+keep waiter lock door
+seen+=" PUT city/3 Kyiv"
+for round in 1 2 3; do
+    kill_leader
+    now prints OK ctl put city/1 $round
+    seen+=" PUT city/1 $round"
+done
+within 30 prints "$seen" cat "$dir/watcher"
+now test ! -s "$dir/waiter"
+stop INT holder
+within 30 mentions door/ cat "$dir/waiter"
+stop KILL renewer
+within 60 prints "$seen DELETE city/3" cat "$dir/watcher"
+say "all is as etcdctl expects"

@@ -1,0 +1,111 @@
+//! The messages about members and their health.
+
+use super::ResponseHeader;
+
+enumerations! {
+    /// What to do with alarms.
+    AlarmAction { Get = 0 "GET", Activate = 1 "ACTIVATE", Deactivate = 2 "DEACTIVATE", }
+    /// `NOSPACE` refuses what adds data. `CORRUPT` refuses all reads and writes.
+    AlarmType { None = 0 "NONE", NoSpace = 1 "NOSPACE", Corrupt = 2 "CORRUPT", }
+    /// How a server stands, in gRPC's own check of health.
+    ServingStatus { Unknown = 0 "UNKNOWN", Serving = 1 "SERVING", NotServing = 2 "NOT_SERVING", }
+}
+
+messages! {
+    /// A node of the cluster. Name and client URLs are empty until it has run.
+    Member {
+        /// Its node id.
+        #[prost(uint64, tag = "1")] id: u64 = "ID",
+        /// Its `--name`.
+        #[prost(string, tag = "2")] name: String,
+        /// Where other nodes and operators reach it.
+        #[prost(string, repeated, tag = "3")] peer_urls: Vec<String> = "peerURLs",
+        /// Where clients reach it.
+        #[prost(string, repeated, tag = "4")] client_urls: Vec<String> = "clientURLs",
+        /// It has no vote.
+        #[prost(bool, tag = "5")] is_learner: bool = "isLearner",
+    }
+
+    /// Asks for the members.
+    MemberListRequest {
+        /// The node asks the leader first.
+        #[prost(bool, tag = "1")] linearizable: bool,
+    }
+
+    /// The members.
+    MemberListResponse {
+        /// Who answers, and at which revision.
+        #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
+        /// In the order of their ids.
+        #[prost(message, repeated, tag = "2")] members: Vec<Member>,
+    }
+
+    /// What a member says of itself.
+    StatusResponse {
+        /// Who answers, and at which revision.
+        #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
+        /// [`ETCD_VERSION`](super::ETCD_VERSION).
+        #[prost(string, tag = "2")] version: String,
+        /// The length of the database's file, in bytes.
+        #[prost(int64, tag = "3")] db_size: i64 = "dbSize",
+        /// The leader that it knows, or 0.
+        #[prost(uint64, tag = "4")] leader: u64,
+        /// The last entry that it knows to be committed.
+        #[prost(uint64, tag = "5")] raft_index: u64 = "raftIndex",
+        /// As in the header.
+        #[prost(uint64, tag = "6")] raft_term: u64 = "raftTerm",
+        /// The last entry that it has applied.
+        #[prost(uint64, tag = "7")] raft_applied_index: u64 = "raftAppliedIndex",
+        /// Alarms, and the lack of a leader.
+        #[prost(string, repeated, tag = "8")] errors: Vec<String>,
+        /// The bytes of all stored versions.
+        #[prost(int64, tag = "9")] db_size_in_use: i64 = "dbSizeInUse",
+        /// It has no vote.
+        #[prost(bool, tag = "10")] is_learner: bool = "isLearner",
+    }
+
+    /// Lists, raises or ends alarms.
+    AlarmRequest {
+        /// Which of these.
+        #[prost(enumeration = "AlarmAction", tag = "1")] action: i32 as AlarmAction,
+        /// Whose alarm is raised or ended.
+        #[prost(uint64, tag = "2")] member_id: u64 = "memberID",
+        /// Its kind. `NONE` lists all kinds.
+        #[prost(enumeration = "AlarmType", tag = "3")] alarm: i32 as AlarmType,
+    }
+
+    /// An alarm. It holds for the whole cluster.
+    AlarmMember {
+        /// The member that has caused it.
+        #[prost(uint64, tag = "1")] member_id: u64 = "memberID",
+        /// Its kind.
+        #[prost(enumeration = "AlarmType", tag = "2")] alarm: i32 as AlarmType,
+    }
+
+    /// The alarms that were listed, raised or ended.
+    AlarmResponse {
+        /// Who answers, and at which revision.
+        #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
+        /// In the order in which they were raised.
+        #[prost(message, repeated, tag = "2")] alarms: Vec<AlarmMember>,
+    }
+
+    /// Asks the leader to hand over.
+    MoveLeaderRequest {
+        /// The voter that should lead.
+        #[prost(uint64, tag = "1")] target_id: u64 = "targetID",
+    }
+
+    /// The answer to gRPC's own check of health.
+    HealthCheckResponse {
+        /// As `/readyz` has it.
+        #[prost(enumeration = "ServingStatus", tag = "1")] status: i32 as ServingStatus,
+    }
+}
+
+impl AlarmMember {
+    /// The name of its kind.
+    pub fn name(&self) -> &'static str {
+        AlarmType::NAMES[self.alarm() as usize]
+    }
+}

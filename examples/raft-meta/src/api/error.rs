@@ -1,0 +1,75 @@
+//! `Error`: why a call is refused or has failed.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use tonic::Code;
+
+/// Why a call is refused or has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    /// The code of gRPC.
+    pub code: Code,
+    /// etcd's client recognizes an error by the whole of this text.
+    pub message: Cow<'static, str>,
+    /// What the node can say besides, for people. It travels in the header `raft-meta-reason`.
+    pub reason: Option<String>,
+}
+
+macro_rules! errors {
+    ($($name:ident: $code:ident, $text:literal;)*) => {
+        impl Error {$(
+            #[doc = concat!("`", $text, "`")]
+            pub const $name: Self = Self { code: Code::$code, message: Cow::Borrowed(concat!("etcdserver: ", $text)), reason: None };
+        )*}
+    };
+}
+
+errors! {
+    COMPACTED: OutOfRange, "mvcc: required revision has been compacted";
+    FUTURE_REVISION: OutOfRange, "mvcc: required revision is a future revision";
+    TOO_LARGE: InvalidArgument, "request is too large";
+    EMPTY_KEY: InvalidArgument, "key is not provided";
+    KEY_NOT_FOUND: InvalidArgument, "key not found";
+    VALUE_PROVIDED: InvalidArgument, "value is provided";
+    LEASE_PROVIDED: InvalidArgument, "lease is provided";
+    DUPLICATE_KEY: InvalidArgument, "duplicate key given in txn request";
+    TOO_MANY_OPERATIONS: InvalidArgument, "too many operations in txn request";
+    INVALID_SORT: InvalidArgument, "invalid sort option";
+    LEASE_NOT_FOUND: NotFound, "requested lease not found";
+    LEASE_EXISTS: FailedPrecondition, "lease already exists";
+    TTL_TOO_LARGE: OutOfRange, "too large lease TTL";
+    NO_LEADER: Unavailable, "no leader";
+    TIMED_OUT: Unavailable, "request timed out";
+    STOPPED: Unavailable, "server stopped";
+    NOT_LEADER: FailedPrecondition, "not leader";
+    BAD_TRANSFEREE: FailedPrecondition, "bad leader transferee";
+    TOO_MANY_REQUESTS: ResourceExhausted, "too many requests";
+    NO_SPACE: ResourceExhausted, "mvcc: database space exceeded";
+    CORRUPT: DataLoss, "corrupt cluster";
+}
+
+impl Error {
+    /// An error whose text no client compares.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into().into(), reason: None }
+    }
+
+    /// The request cannot be decoded.
+    pub fn malformed(cause: impl fmt::Display) -> Self {
+        Self::new(Code::InvalidArgument, format!("the request is not understood: {cause}"))
+    }
+
+    /// Adds a reason.
+    #[must_use]
+    pub fn because(self, reason: impl fmt::Display) -> Self {
+        Self { reason: Some(reason.to_string()), ..self }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        self.reason.iter().try_for_each(|reason| write!(f, " ({reason})"))
+    }
+}

@@ -1,0 +1,32 @@
+//! The protocol. Names, numbers and types are those of etcd 3.5.
+//!
+//! # Layout
+//!
+//! - `kv`, `watch`, `lease`, `cluster`: the messages. They are written with the macros of `json`, which also give
+//!   them their JSON form.
+//! - `error`: the errors, whose texts clients compare.
+//! - `check`: what is refused without a look at the store.
+//! - `span`: the keys that a request means.
+
+#[macro_use]
+mod json;
+
+mod check;
+mod cluster;
+mod error;
+mod kv;
+mod lease;
+mod span;
+mod watch;
+
+pub use check::{MAX_NESTING, check};
+pub use cluster::*;
+pub use error::Error;
+pub use json::Json;
+pub use kv::*;
+pub use lease::*;
+pub use span::Span;
+pub use watch::*;
+
+/// The release of etcd whose answers this server gives. Clients choose features by it, and read it as three numbers.
+pub const ETCD_VERSION: &str = "3.5.30";

@@ -1,0 +1,5 @@
+//! The program `raft-meta`.
+
+fn main() -> std::process::ExitCode {
+    raft_meta::program::main()
+}

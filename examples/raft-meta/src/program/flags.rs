@@ -1,0 +1,254 @@
+//! etcd's flags and variables, and which of them are used, ignored or refused.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use clap::{Arg, ArgMatches, Command};
+
+/// The flags that are used: name, the name of the value, and the help.
+const USED: &[(&str, &str, &str)] = &[
+    ("name", "NAME", "This member's name [default: default]"),
+    ("data-dir", "DIRECTORY", "Where it keeps its data [default: NAME.etcd]"),
+    ("listen-client-urls", "URLS", "Where it listens for clients [default: http://127.0.0.1:2379]"),
+    ("listen-client-http-urls", "URLS", "Further addresses for clients"),
+    ("advertise-client-urls", "URLS", "Where clients reach it [default: where it listens]"),
+    (
+        "listen-peer-urls",
+        "URL",
+        "Where it listens for members, raftctl and the page [default: http://127.0.0.1:2380]",
+    ),
+    (
+        "initial-advertise-peer-urls",
+        "URL",
+        "Where members reach it [default: as in --initial-cluster, or where it listens]",
+    ),
+    (
+        "listen-metrics-urls",
+        "URLS",
+        "Further addresses, only for /health, /livez, /readyz, /version and /metrics",
+    ),
+    (
+        "initial-cluster",
+        "NAME=URL,...",
+        "The members of a new cluster, or of the one to join [default: this one alone]",
+    ),
+    (
+        "initial-cluster-state",
+        "STATE",
+        "What an empty directory does: form a `new` cluster, or join an `existing` one [default: new]",
+    ),
+    (
+        "initial-cluster-token",
+        "TOKEN",
+        "The cluster's name. Members of different clusters refuse each other [default: etcd-cluster]",
+    ),
+    ("heartbeat-interval", "MILLISECONDS", "The time between two heartbeats [default: 100]"),
+    (
+        "election-timeout",
+        "MILLISECONDS",
+        "A follower campaigns after once to twice this time without a leader [default: 500]",
+    ),
+    ("max-request-bytes", "BYTES", "The largest write, up to 15 MiB [default: 1572864]"),
+    ("max-txn-ops", "NUMBER", "The most operations in a branch of a transaction [default: 128]"),
+    (
+        "quota-backend-bytes",
+        "BYTES",
+        "Refuse puts and grants while the stored versions weigh this much [default: 0, no quota]",
+    ),
+    (
+        "auto-compaction-mode",
+        "MODE",
+        "Whether the retention is `periodic`, a time, or counts each `revision` [default: periodic]",
+    ),
+    (
+        "auto-compaction-retention",
+        "AMOUNT",
+        "The history to keep: hours, a time such as 30m, or revisions [default: 0, all]",
+    ),
+    (
+        "watch-progress-notify-interval",
+        "TIME",
+        "How often quiet watchers are told the revision, if they ask for that [default: 5s]",
+    ),
+    ("log-level", "LEVEL", "debug, info, warn or error. RUST_LOG comes first [default: info]"),
+    ("stop-with-stdin", "", "Stop when the standard input ends"),
+];
+
+/// The flags that tune etcd, or its logs, or turn on what is always on here. A `!` marks those that need no value.
+const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-tick-advance backend-bbolt-freelist-type \
+    backend-batch-interval backend-batch-limit max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
+    grpc-keepalive-timeout !socket-reuse-port !socket-reuse-address raft-read-timeout raft-write-timeout !strict-reconfig-check \
+    !pre-vote v2-deprecation discovery-fallback self-signed-cert-validity cipher-suites tls-min-version tls-max-version \
+    auth-token bcrypt-cost auth-token-ttl !enable-pprof metrics logger log-outputs log-format !enable-log-rotation \
+    log-rotation-config-json proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
+    !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners warning-unary-request-duration !enable-distributed-tracing \
+    distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate \
+    !initial-corrupt-check corrupt-check-time !compact-hash-check-enabled compact-hash-check-time !enable-lease-checkpoint \
+    !enable-lease-checkpoint-persist compaction-batch-limit compaction-sleep-interval !peer-skip-client-san-verification \
+    downgrade-check-time !memory-mlock warning-apply-duration !txn-mode-write-with-shared-buffer \
+    bootstrap-defrag-threshold-megabytes !stop-grpc-service-on-defrag";
+
+/// The flags that would change safety or meaning, and why they are refused. After `=` stands the value that changes nothing.
+const REFUSED: &[(&str, &str)] = &[
+    (
+        "cert-file key-file !client-cert-auth client-cert-file client-key-file client-crl-file client-cert-allowed-hostname \
+         trusted-ca-file !auto-tls peer-cert-file peer-key-file !peer-client-cert-auth peer-trusted-ca-file peer-cert-allowed-cn \
+         peer-cert-allowed-hostname !peer-auto-tls peer-client-cert-file peer-client-key-file peer-crl-file",
+        "raft-meta has no TLS, and would serve everybody in plain text",
+    ),
+    (
+        "cors=* host-whitelist=*",
+        "raft-meta does not choose among origins or hosts. It refuses all requests of web pages",
+    ),
+    ("config-file", "raft-meta reads no such file. Give its settings as flags or variables"),
+    ("wal-dir", "the log is always in --data-dir"),
+    ("!force-new-cluster", "use `raft-meta recover`, which says what may be lost"),
+    ("discovery discovery-proxy discovery-srv discovery-srv-name", "name the members in --initial-cluster"),
+    ("!enable-v2 enable-v2v3 proxy=off", "raft-meta does not serve the API v2"),
+    ("!enable-grpc-gateway=true", "the gateway cannot be turned off"),
+];
+
+/// etcd has many flags with and without this before their names.
+const EXPERIMENTAL: &str = "experimental-";
+
+struct Flag {
+    name: &'static str,
+    is_switch: bool,
+    kind: Kind,
+}
+
+enum Kind {
+    Used { value: &'static str, help: &'static str },
+    Ignored,
+    Refused { harmless: &'static str, why: &'static str },
+}
+
+fn all() -> impl Iterator<Item = Flag> {
+    let flag = |word: &'static str, kind| Flag {
+        name: word.trim_start_matches('!'),
+        is_switch: word.starts_with('!'),
+        kind,
+    };
+    let used = USED.iter().map(|(name, value, help)| Flag {
+        name,
+        is_switch: value.is_empty(),
+        kind: Kind::Used { value, help },
+    });
+    let refused = REFUSED.iter().flat_map(move |(words, why)| {
+        words.split_whitespace().map(move |word| {
+            let (word, harmless) =
+                word.split_once('=').unwrap_or((word, if word.starts_with('!') { "false" } else { "" }));
+            flag(word, Kind::Refused { harmless, why })
+        })
+    });
+    used.chain(IGNORED.split_whitespace().map(move |word| flag(word, Kind::Ignored))).chain(refused)
+}
+
+pub(super) fn declare(command: Command) -> Command {
+    command.args_override_self(true).args(all().map(|Flag { name, is_switch, kind }| {
+        let argument = Arg::new(name).long(name);
+        let argument = match is_switch {
+            true => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
+            false => argument.allow_negative_numbers(true),
+        };
+        match kind {
+            Kind::Used { value, help } if !is_switch => argument.value_name(value).help(help),
+            _ => argument.hide(true),
+        }
+    }))
+}
+
+/// Programs in Go also take `-name` for `--name`.
+pub(super) fn with_two_dashes(arguments: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+    arguments.map(|argument| {
+        let Some(text) = argument.to_str().filter(|text| text.starts_with('-')) else { return argument };
+        let text = text.trim_start_matches('-');
+        let text = text.strip_prefix(EXPERIMENTAL).unwrap_or(text);
+        let is_named = |name: &str| text.split('=').next() == Some(name);
+        if is_named("version") || all().any(|flag| is_named(flag.name)) {
+            format!("--{text}").into()
+        } else {
+            argument
+        }
+    })
+}
+
+/// The values of the flags that are used.
+#[derive(Debug, Default)]
+pub(crate) struct Flags {
+    values: BTreeMap<&'static str, String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Flags {
+    /// A flag comes before its variable. An empty value counts as none.
+    pub(super) fn read(
+        matches: &ArgMatches,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<Self, String> {
+        let mut unread = BTreeMap::new();
+        for (variable, value) in variables.filter(|(_, value)| !value.is_empty()) {
+            if let Some(name) =
+                variable.strip_prefix("ETCD_").map(|name| name.to_lowercase().replace('_', "-"))
+            {
+                unread.insert(name.strip_prefix(EXPERIMENTAL).unwrap_or(&name).to_owned(), (variable, value));
+            }
+        }
+        let mut flags = Self::default();
+        for Flag { name, is_switch, kind } in all() {
+            let given = matches
+                .get_one::<String>(name)
+                .filter(|value| !value.is_empty())
+                .map(|value| (format!("--{name}"), value.clone()));
+            let (source, mut value) = match (given, unread.remove(name)) {
+                (Some(given), Some((variable, _))) => {
+                    flags.warnings.push(format!("{variable} is ignored, because --{name} is given"));
+                    given
+                }
+                (Some(only), None) | (None, Some(only)) => only,
+                (None, None) => continue,
+            };
+            if is_switch {
+                value = truth_of(&value)
+                    .ok_or_else(|| format!("{source} must be true or false, not {value:?}"))?
+                    .to_string();
+            }
+            match kind {
+                Kind::Used { .. } => drop(flags.values.insert(name, value)),
+                Kind::Ignored => {
+                    flags.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
+                }
+                Kind::Refused { harmless, .. } if value == harmless => {}
+                Kind::Refused { why, .. } => return Err(format!("{source} is refused: {why}")),
+            }
+        }
+        flags.warnings.extend(
+            unread.into_values().map(|(variable, _)| format!("{variable} is ignored: it names no flag")),
+        );
+        Ok(flags)
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        debug_assert!(USED.iter().any(|(used, ..)| *used == name), "{name}");
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// `read` fails with what the value should be.
+    pub(super) fn parse<T>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
+        self.text(name)
+            .map(|text| read(text).map_err(|wanted| format!("--{name} is {text:?}: {wanted}")))
+            .transpose()
+    }
+}
+
+fn truth_of(text: &str) -> Option<bool> {
+    match text.to_lowercase().as_str() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
+    }
+}

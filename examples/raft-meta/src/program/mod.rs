@@ -1,0 +1,107 @@
+//! The program: with flags like etcd's it is a member, and with a command it is a tool.
+//!
+//! # Layout
+//!
+//! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
+//! - `options`: what the used ones mean.
+//! - `member`: the process of a member. `demo`: three of them.
+#![allow(clippy::disallowed_methods)] // Processes keep real time.
+
+mod demo;
+mod flags;
+mod member;
+mod options;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{FromArgMatches, Subcommand};
+use openraft_ctl::exit::Failure;
+use openraft_ctl::{Commands, Environment, Program};
+use openraft_node::{Opening, StateOpener};
+
+pub(crate) use self::flags::Flags;
+pub(crate) use self::options::Options;
+pub use self::options::member_id;
+use crate::api::ETCD_VERSION;
+use crate::server::Settings;
+use crate::store::Store;
+
+const PROGRAM: Program = Program {
+    name: "raft-meta",
+    endpoints: Some("127.0.0.1:2380"),
+    environment: Environment {
+        endpoints: "RAFT_META_ENDPOINTS",
+        tls_cert: "RAFT_META_TLS_CERT",
+        tls_key: "RAFT_META_TLS_KEY",
+        tls_ca: "RAFT_META_TLS_CA",
+        token_file: "RAFT_META_TOKEN_FILE",
+    },
+    start: |node| {
+        let (data, address) = (node.data.display(), &node.address);
+        format!("Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n")
+    },
+};
+
+#[derive(Subcommand)]
+enum Tool {
+    /// Run three members on this machine, until Ctrl-C.
+    Demo(demo::DemoOptions),
+    #[command(flatten)]
+    Operator(Commands),
+}
+
+fn command_line() -> clap::Command {
+    let command = Tool::augment_subcommands(flags::declare(clap::Command::new(PROGRAM.name)))
+        .about("A metadata server that speaks etcd's v3 API. Without a command, it runs a member.")
+        .after_help(
+            "Each flag is also read from a variable: --data-dir from ETCD_DATA_DIR. Of etcd's other flags, those that tune are \
+             ignored with a warning, and the rest are refused. The commands ask the members' peer addresses.",
+        )
+        .version(env!("CARGO_PKG_VERSION"))
+        .long_version(Box::leak(format!("{}\netcd Version: {ETCD_VERSION}", env!("CARGO_PKG_VERSION")).into_boxed_str()) as &str)
+        .args_conflicts_with_subcommands(true);
+    PROGRAM.prepare(command)
+}
+
+/// Runs the program with the arguments and the environment of this process.
+#[tokio::main]
+pub async fn main() -> ExitCode {
+    run(std::env::args_os()).await.map_or_else(|failure| failure.end(PROGRAM.name), |()| ExitCode::SUCCESS)
+}
+
+async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
+    let matches = command_line().get_matches_from(flags::with_two_dashes(arguments));
+    if matches.subcommand().is_none() {
+        let variables = std::env::vars_os()
+            .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
+        let flags = Flags::read(&matches, variables).map_err(Failure::Usage)?;
+        let options = Options::of(&flags).map_err(Failure::Usage)?;
+        openraft_logs::start(options.log_level);
+        flags.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        return member::run(options).await;
+    }
+    openraft_logs::start("warn");
+    match Tool::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
+        Tool::Demo(options) => demo::run(options).await,
+        Tool::Operator(command) => {
+            let open = |opening: &Opening| Store::open(opening, Settings::default().cache_bytes, None);
+            command.run_with(&PROGRAM, &StateOpener::new(open)).await
+        }
+    }
+}
+
+/// What a member makes of a command line and an environment.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Options, Vec<String>), String> {
+    let arguments =
+        flags::with_two_dashes([PROGRAM.name].into_iter().chain(line.split_whitespace()).map(OsString::from));
+    let matches = flags::declare(clap::Command::new(PROGRAM.name))
+        .try_get_matches_from(arguments)
+        .map_err(|error| error.to_string())?;
+    let flags = Flags::read(
+        &matches,
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+    )?;
+    Ok((Options::of(&flags)?, flags.warnings))
+}

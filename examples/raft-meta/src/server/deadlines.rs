@@ -1,0 +1,128 @@
+//! `Deadlines`: when leases end, on the clock of one member.
+//!
+//! Every member counts, so a new leader goes on where the old one was. A lease's time begins when the member applies its grant
+//! or renewal, which is never before the client asked. The count stands still while no leader is known, because no client can
+//! renew then. A member that has not seen the renewal, after a restart or a snapshot, gives the full time. So a lease may end
+//! late, but never early.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft_node::engine::Timestamp;
+
+use crate::store::Lease;
+
+pub(super) struct Deadlines {
+    /// Each lease, and what `time` says when it is over.
+    leases: BTreeMap<i64, (Lease, Duration)>,
+    by_end: BTreeSet<(Duration, i64)>,
+    /// For how long a leader was known before `since`.
+    counted: Duration,
+    /// When `has_leader` last changed.
+    since: Timestamp,
+    has_leader: bool,
+}
+
+impl Deadlines {
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self {
+            leases: BTreeMap::new(),
+            by_end: BTreeSet::new(),
+            counted: Duration::ZERO,
+            since: now,
+            has_leader: false,
+        }
+    }
+
+    fn time(&self, now: Timestamp) -> Duration {
+        self.counted + if self.has_leader { now.since(self.since) } else { Duration::ZERO }
+    }
+
+    pub(super) fn note_leader(&mut self, is_known: bool, now: Timestamp) {
+        if is_known != self.has_leader {
+            (self.counted, self.since, self.has_leader) = (self.time(now), now, is_known);
+        }
+    }
+
+    pub(super) fn leaderless_since(&self) -> Option<Timestamp> {
+        (!self.has_leader).then_some(self.since)
+    }
+
+    /// Notes a grant or a renewal, or with `None` the end of a lease.
+    pub(super) fn set(&mut self, id: i64, lease: Option<Lease>, now: Timestamp) {
+        if let Some((_, end)) = self.leases.remove(&id) {
+            self.by_end.remove(&(end, id));
+        }
+        if let Some(lease) = lease {
+            self.insert(lease, self.time(now) + Duration::from_secs(lease.ttl.unsigned_abs()));
+        }
+    }
+
+    fn insert(&mut self, lease: Lease, end: Duration) {
+        self.leases.insert(lease.id, (lease, end));
+        self.by_end.insert((end, lease.id));
+    }
+
+    /// Takes the leases of another state. One that was not renewed meanwhile keeps its deadline.
+    pub(super) fn replace(&mut self, leases: Vec<Lease>, now: Timestamp) {
+        let before = std::mem::take(&mut self.leases);
+        self.by_end.clear();
+        for lease in leases {
+            match before.get(&lease.id) {
+                Some((known, end)) if *known == lease => self.insert(lease, *end),
+                _ => self.set(lease.id, Some(lease), now),
+            }
+        }
+    }
+
+    /// The leases whose time is over, the oldest first.
+    pub(super) fn over(&self, now: Timestamp) -> impl Iterator<Item = Lease> {
+        self.by_end.range(..=(self.time(now), i64::MAX)).map(|(_, id)| self.leases[id].0)
+    }
+
+    pub(super) fn left(&self, id: i64, now: Timestamp) -> Option<Duration> {
+        Some(self.leases.get(&id)?.1.saturating_sub(self.time(now)))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.leases.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::from_nanos(seconds * 1_000_000_000)
+    }
+
+    fn lease(id: i64, renewed: u64) -> Lease {
+        Lease { id, ttl: 10, renewed }
+    }
+
+    fn over(deadlines: &Deadlines, seconds: u64) -> Vec<i64> {
+        deadlines.over(at(seconds)).map(|lease| lease.id).collect()
+    }
+
+    #[test]
+    fn time_without_a_leader_does_not_count() {
+        let mut deadlines = Deadlines::new(at(0));
+        deadlines.set(1, Some(lease(1, 5)), at(1));
+        deadlines.note_leader(true, at(20));
+        deadlines.note_leader(true, at(22));
+        deadlines.note_leader(false, at(24));
+        assert_eq!(deadlines.left(1, at(99)), Some(Duration::from_secs(6)));
+        deadlines.note_leader(true, at(100));
+        assert_eq!((over(&deadlines, 105), over(&deadlines, 106)), (vec![], vec![1]));
+    }
+
+    #[test]
+    fn a_snapshot_begins_the_time_only_of_leases_that_were_renewed() {
+        let mut deadlines = Deadlines::new(at(0));
+        deadlines.note_leader(true, at(0));
+        (1..=3).for_each(|id| deadlines.set(id, Some(lease(id, 5)), at(0)));
+        deadlines.replace(vec![lease(1, 5), lease(2, 6), lease(4, 7)], at(8));
+        assert_eq!((over(&deadlines, 17), over(&deadlines, 18)), (vec![1], vec![1, 2, 4]));
+    }
+}

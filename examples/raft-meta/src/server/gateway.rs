@@ -1,0 +1,147 @@
+//! The gateway: the same calls in JSON, over any version of HTTP. A stream is one line for each message.
+
+use std::convert::Infallible;
+
+use bytes::{Bytes, BytesMut};
+use futures::stream;
+use futures::{StreamExt, TryStreamExt};
+use openraft_node::axum::body::{Body, BodyDataStream};
+use openraft_node::axum::extract::Request;
+use openraft_node::axum::http::StatusCode;
+use openraft_node::axum::http::header::{CONTENT_TYPE, ORIGIN};
+use openraft_node::axum::response::{IntoResponse, Response};
+use serde_json::json;
+use tonic::Code;
+
+use super::Server;
+use super::methods::{Answer, Encoded, Method, needs_leader, reason_of, too_large};
+use crate::api::Error;
+
+pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
+    answer(server, method, request)
+        .await
+        .map_or_else(refusal, |body| ([(CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+async fn answer(server: Server, method: &'static Method, request: Request) -> Result<Body, Error> {
+    // A browser sends any page's form to 127.0.0.1 too.
+    if request.headers().contains_key(ORIGIN) {
+        return Err(Error::new(
+            Code::PermissionDenied,
+            "requests of web pages are refused: this one has the header Origin",
+        ));
+    }
+    // base64 makes four bytes of three, and each field has its name.
+    let (most_bytes, needs_leader) =
+        (2 * server.shared.settings.max_message_bytes(), needs_leader(request.headers()));
+    if !method.is_stream() {
+        let request = Encoded::Json(server.read_body(request.into_body(), most_bytes).await?);
+        let mut text = String::new();
+        method.ask(server, needs_leader, request).await?.put_json(&mut text);
+        return Ok(text.into());
+    }
+    let requests =
+        stream::try_unfold((request.into_body().into_data_stream(), Objects::new(most_bytes)), next_request);
+    let mut answers = method.call(server, needs_leader, requests.boxed())?;
+    // While the head is not sent, an error can still have its status. A client that has asked nothing yet waits for it.
+    let first = answers.try_next().await?.map(Ok);
+    Ok(Body::from_stream(stream::iter(first).chain(answers).map(|answer| Ok::<_, Infallible>(line(answer)))))
+}
+
+type Reading = (BodyDataStream, Objects);
+
+async fn next_request((mut body, mut objects): Reading) -> Result<Option<(Encoded, Reading)>, Error> {
+    loop {
+        if let Some(object) = objects.take()? {
+            return Ok(Some((Encoded::Json(object), (body, objects))));
+        }
+        match body.try_next().await.map_err(Error::malformed)? {
+            Some(bytes) => objects.push(&bytes),
+            None => return objects.end().map(|()| None),
+        }
+    }
+}
+
+/// Finds where each object ends, in a text that arrives in pieces.
+pub(crate) struct Objects {
+    text: BytesMut,
+    most_bytes: usize,
+    /// How much of `text` was looked at. The next fields say where that ends.
+    seen: usize,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Objects {
+    pub(crate) fn new(most_bytes: usize) -> Self {
+        Self { text: BytesMut::new(), most_bytes, seen: 0, depth: 0, is_in_string: false, is_escaped: false }
+    }
+
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.text.extend_from_slice(bytes);
+    }
+
+    /// The next object, if all of it has arrived.
+    pub(crate) fn take(&mut self) -> Result<Option<Bytes>, Error> {
+        while let Some(&byte) = self.text.get(self.seen) {
+            self.seen += 1;
+            match (byte, self.is_in_string) {
+                _ if self.seen > self.most_bytes => return Err(too_large(None, self.most_bytes)),
+                _ if self.is_escaped => self.is_escaped = false,
+                (b'{', false) => self.depth += 1,
+                _ if self.depth == 0 && !byte.is_ascii_whitespace() => {
+                    return Err(Error::malformed("an object is expected"));
+                }
+                (b'\\', true) => self.is_escaped = true,
+                (b'"', _) => self.is_in_string ^= true,
+                (b'}', false) if self.depth == 1 => {
+                    self.depth = 0;
+                    return Ok(Some(self.text.split_to(std::mem::take(&mut self.seen)).freeze()));
+                }
+                (b'}', false) => self.depth -= 1,
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn end(&self) -> Result<(), Error> {
+        if self.depth == 0 { Ok(()) } else { Err(Error::malformed("it ends inside an object")) }
+    }
+}
+
+fn line(answer: Result<Box<dyn Answer>, Error>) -> String {
+    match answer {
+        Ok(answer) => {
+            let mut line = r#"{"result":"#.to_owned();
+            answer.put_json(&mut line);
+            line + "}\n"
+        }
+        Err(Error { code, message, .. }) => {
+            let (status, code) = (status_of(code), code as i32);
+            let (http_code, http_status) = (status.as_u16(), status.canonical_reason());
+            let error = json!({"grpc_code": code, "code": code, "message": message, "http_code": http_code, "http_status": http_status});
+            json!({ "error": error }).to_string() + "\n"
+        }
+    }
+}
+
+pub(super) fn refusal(error: Error) -> Response {
+    let body = json!({"error": error.message, "code": error.code as i32, "message": error.message});
+    (status_of(error.code), reason_of(&error), [(CONTENT_TYPE, "application/json")], body.to_string())
+        .into_response()
+}
+
+fn status_of(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,192 @@
+//! One member: the calls of the protocol, on a [`Node`] and its [`Store`].
+//!
+//! # Layout
+//!
+//! - this file: [`Server`], and the way of a write and of a read.
+//! - `shared`: what a process keeps beside its store, and how it follows that store. `settings`: what it is told.
+//! - `kv`, `leases`, `cluster`: the calls. `watch`: one stream of watchers.
+//! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. Both only compute.
+//! - `jobs`: what the leader does by itself.
+//! - `methods`: the table of all calls, for both protocols. `grpc`, `gateway`: these protocols. `probes`: health and
+//!   metrics. `port`: connections.
+
+mod cluster;
+mod deadlines;
+mod gateway;
+mod grpc;
+mod hub;
+mod jobs;
+mod kv;
+mod leases;
+mod methods;
+mod port;
+mod probes;
+mod settings;
+mod shared;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join;
+use openraft_node::api::Effect;
+use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
+use prost::Message;
+
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::gateway::Objects;
+pub use self::methods::{Answer, Answers, Encoded, METHODS, Method, Requests};
+pub use self::port::{Offer, serve};
+pub use self::settings::{Retention, Settings};
+pub use self::shared::Shared;
+use crate::api::{Error, ResponseHeader};
+use crate::store::{Action, Outcome, Store, View};
+
+/// How long a call waits for a member that has just started, and a write for its turn.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// What a write weighs besides its command.
+const BYTES_PER_WRITE: usize = 1_024;
+
+/// A handle to a member. It is cheap to clone.
+#[derive(Clone)]
+pub struct Server {
+    node: Node<Store>,
+    shared: Arc<Shared>,
+}
+
+impl Server {
+    /// `node` must come from the [builder](Shared::builder) of `shared`.
+    pub fn new(node: Node<Store>, shared: Arc<Shared>) -> Self {
+        Self { node, shared }
+    }
+
+    /// Does the member's own work, until it is [closed](Shared::close). No call succeeds without this.
+    pub async fn run(self) {
+        let shared = self.shared.clone();
+        let _hook = self.node.raft().on_leadership_change(move |change| {
+            if let LeadershipChange::Changed { leader, .. } = change {
+                shared.note_leader(leader.is_some());
+            }
+        });
+        tokio::select! {
+            biased;
+            () = self.shared.closed() => {}
+            _ = join(self.announce(), self.write_renewals()) => {}
+        }
+    }
+
+    /// The header of an answer at `revision`.
+    fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        let applied = self.node.raft().metrics().borrow().applied;
+        Some(ResponseHeader {
+            cluster_id: self.cluster_id(),
+            member_id: self.id(),
+            revision,
+            // The term of the vote could be that of a lone candidate. Patroni would then refuse all other members.
+            raft_term: applied.map_or(0, |applied| applied.leader_id.term),
+        })
+    }
+
+    fn id(&self) -> u64 {
+        self.node.raft_node().replica().node_id
+    }
+
+    /// 0 until the cluster is formed.
+    fn cluster_id(&self) -> u64 {
+        let fold = || {
+            let id = u128::from_str_radix(&self.node.status().cluster_id?, 16).ok()?;
+            Some(*self.shared.cluster_id.get_or_init(|| id as u64 ^ (id >> 64) as u64))
+        };
+        self.shared.cluster_id.get().copied().or_else(fold).unwrap_or(0)
+    }
+
+    /// Writes a client's command. It waits for its turn, so that clients leave room in the log's budget for renewals.
+    async fn write(&self, action: Action) -> Result<Outcome, Error> {
+        let Shared { waiting_room, writing_room, env, .. } = &*self.shared;
+        let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are under way on this member");
+        let weight = u32::try_from(action.encoded_len() + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
+        let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
+        let _writes = env.timeout(PATIENCE, writing_room.acquire_many(weight)).await.map_err(|_| busy())?;
+        self.write_at_once(action).await
+    }
+
+    /// Returns when this member has applied the command, so its client finds the write here. It never repeats one.
+    async fn write_at_once(&self, action: Action) -> Result<Outcome, Error> {
+        let (command, awaited) = self.shared.command(action);
+        let written = self.node.write_and_apply(command).await;
+        awaited.answer().unwrap_or_else(|| match written {
+            Ok(()) => {
+                Err(Error::TIMED_OUT.because("the write took effect, but this member got it in a snapshot"))
+            }
+            Err(error) => Err(error.into()),
+        })
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, Error> {
+        Ok(self.node.read_with(consistency, look).await?)
+    }
+
+    /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member
+    /// has caught up once.
+    async fn caught_up(&self) -> Result<(), Error> {
+        let waited = self.shared.env.timeout(PATIENCE, self.shared.until(|now| now.is_announced)).await;
+        waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since its start"))
+    }
+
+    /// Fails if this member can learn of no further write.
+    async fn check_follows(&self) -> Result<(), Error> {
+        match self.node.raft_node().why_no_member() {
+            Some(reason) => Err(Error::STOPPED.because(reason)),
+            None => self.read(Consistency::Stale, |_| Ok(())).await,
+        }
+    }
+
+    fn check_leader(&self) -> Result<(), Error> {
+        match self.shared.state().deadlines.leaderless_since() {
+            Some(_) => Err(Error::NO_LEADER.because(self.node.raft_node().why_no_leader())),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a write that is larger than the settings allow.
+    fn check_size(&self, request: &impl Message) -> Result<(), Error> {
+        // etcd counts its own wrapping of the request too.
+        const WRAPPING_BYTES: usize = 20;
+        let (bytes, limit) = (request.encoded_len() + WRAPPING_BYTES, self.shared.settings.max_request_bytes);
+        if bytes > limit {
+            Err(Error::TOO_LARGE.because(format!("it has {bytes} bytes, and --max-request-bytes is {limit}")))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Only `request timed out` stands for a write that may have taken effect.
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
+        let kind = match (&error, error.code().effect()) {
+            (WriteError::NoMember { .. } | WriteError::Stopped(_), Effect::NotTaken | Effect::Refused) => {
+                Self::STOPPED
+            }
+            (_, Effect::NotTaken) => Self::NO_LEADER,
+            (_, Effect::Overloaded) => Self::TOO_MANY_REQUESTS,
+            // The size of the request is checked before, so this is the quota.
+            (_, Effect::Refused) => Self::NO_SPACE,
+            _ => Self::TIMED_OUT,
+        };
+        kind.because(error)
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NoMember { .. } | ReadError::Stopped(_) => Self::STOPPED.because(error),
+            _ => Self::TIMED_OUT.because(error),
+        }
+    }
+}

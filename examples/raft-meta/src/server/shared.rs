@@ -1,0 +1,208 @@
+//! `Shared`: what a process keeps beside its store, and how it follows that store.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use openraft_node::{Env, Node, NodeBuilder, NodeTypes, OfApp, Opening};
+use parking_lot::{Mutex, MutexGuard};
+use sha2::{Digest, Sha256};
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
+
+use super::deadlines::Deadlines;
+use super::hub::Hub;
+use super::leases::Renewals;
+use super::{Settings, jobs};
+use crate::api::Error;
+use crate::store::{Action, Changes, Command, Head, Lease, Observer, Outcome, Store};
+
+/// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
+/// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
+const WAITING_BYTES: usize = 256 << 20;
+const WRITING_BYTES: usize = 16 << 20;
+const UNCOMMITTED_BYTES: u64 = 120 << 20;
+/// Members compare their states at every index that is a multiple of this.
+const HASH_EVERY: u64 = 10_000;
+
+/// What one run of a member keeps beside its store.
+pub struct Shared {
+    pub(super) settings: Settings,
+    pub(super) env: Env,
+    process: u64,
+    /// Numbers commands, and the ids of leases are made from it.
+    counter: AtomicU64,
+    /// A place for the answer to each command that a client waits for.
+    answers: Mutex<BTreeMap<u64, Option<Result<Outcome, Error>>>>,
+    state: Mutex<State>,
+    /// Is told when `state` has changed, except in its revision and its leases.
+    changed: Notify,
+    pub(super) hub: Mutex<Hub>,
+    pub(super) renewals: Renewals,
+    pub(super) waiting_room: Semaphore,
+    pub(super) writing_room: Semaphore,
+    pub(super) cluster_id: OnceLock<u64>,
+    closing: CancellationToken,
+}
+
+pub(super) struct State {
+    pub(super) head: Head,
+    pub(super) deadlines: Deadlines,
+    /// Whether this process has written its name, and so has all that was committed before its start.
+    pub(super) is_announced: bool,
+}
+
+/// The place for the answer to one command.
+pub(super) struct Awaited<'a> {
+    shared: &'a Shared,
+    request: u64,
+}
+
+impl Awaited<'_> {
+    pub(super) fn answer(self) -> Option<Result<Outcome, Error>> {
+        self.shared.answers.lock().get_mut(&self.request)?.take()
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        self.shared.answers.lock().remove(&self.request);
+    }
+}
+
+impl Shared {
+    /// `process` must be drawn at random for each start: by it, a member knows its own commands in the log.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn new(settings: Settings, process: u64) -> Arc<Self> {
+        let env = Env::tokio();
+        Arc::new(Self {
+            process: process.max(1),
+            counter: AtomicU64::new(0),
+            answers: Mutex::default(),
+            state: Mutex::new(State {
+                head: Head::first(),
+                deadlines: Deadlines::new(env.now()),
+                is_announced: false,
+            }),
+            changed: Notify::new(),
+            hub: Mutex::new(Hub::new(settings.ring_bytes)),
+            renewals: Renewals::new(),
+            waiting_room: Semaphore::new(WAITING_BYTES),
+            writing_room: Semaphore::new(WRITING_BYTES),
+            cluster_id: OnceLock::new(),
+            closing: CancellationToken::new(),
+            settings,
+            env,
+        })
+    }
+
+    /// The builder of node `id`, with the store, the leader's job and the limits. It still needs its addresses.
+    pub fn builder(
+        self: &Arc<Self>,
+        id: u64,
+        directory: impl Into<PathBuf>,
+    ) -> NodeBuilder<NodeTypes<Store>, OfApp<Store>> {
+        let (of_store, of_job) = (self.clone(), self.clone());
+        let open = move |opening: &Opening| {
+            let observer = (opening.group == 0).then(|| of_store.clone() as Arc<dyn Observer>);
+            Store::open(opening, of_store.settings.cache_bytes, observer)
+        };
+        let builder = Node::builder_on_disk(id, directory, open)
+            .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
+        let builder = builder.config(|config| {
+            config.max_proposal_bytes = WRITING_BYTES as u64;
+            config.max_uncommitted_bytes = UNCOMMITTED_BYTES;
+            config.memory_budget_bytes = 256 << 20;
+            config.state_hash_every = Some(HASH_EVERY);
+        });
+        match self.settings.quota_bytes {
+            Some(bytes) => builder.state_limit(bytes, Command::adds_data),
+            None => builder,
+        }
+    }
+
+    /// Ends all streams, and lets the ports take no further call.
+    pub fn close(&self) {
+        self.closing.cancel();
+    }
+
+    pub(super) async fn closed(&self) {
+        self.closing.cancelled().await;
+    }
+
+    pub(super) fn command(&self, action: Action) -> (Command, Awaited<'_>) {
+        let request = self.counter.fetch_add(1, Ordering::Relaxed);
+        self.answers.lock().insert(request, None);
+        (Command { process: self.process, request, action: Some(action) }, Awaited { shared: self, request })
+    }
+
+    /// A positive id that no other process draws, but by chance.
+    pub(super) fn draw_lease_id(&self) -> i64 {
+        let number = self.counter.fetch_add(1, Ordering::Relaxed);
+        let hash = Sha256::digest([self.process.to_le_bytes(), number.to_le_bytes()].concat());
+        hash[..8].iter().fold(0, |id: i64, byte| id << 8 | i64::from(*byte)) & i64::MAX | 1
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state());
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until `holds`, which must depend on neither the revision nor the leases.
+    pub(super) async fn until(&self, holds: impl Fn(&State) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub(super) fn note_leader(&self, is_known: bool) {
+        self.change(|state| state.deadlines.note_leader(is_known, self.env.now()));
+    }
+}
+
+impl Observer for Shared {
+    fn process(&self) -> u64 {
+        self.process
+    }
+
+    fn room_for_events(&self) -> usize {
+        self.settings.ring_bytes
+    }
+
+    fn replaced(&self, head: Head, leases: Vec<Lease>) {
+        self.hub.lock().skip_to(&head);
+        self.change(|state| {
+            state.deadlines.replace(leases, self.env.now());
+            state.head = head;
+        });
+    }
+
+    fn applied(&self, head: Head, changes: Changes) {
+        match changes.events {
+            Some(events) => self.hub.lock().publish(&head, events),
+            None => self.hub.lock().skip_to(&head),
+        }
+        let (mut state, now) = (self.state(), self.env.now());
+        changes.leases.into_iter().for_each(|(id, lease)| state.deadlines.set(id, lease, now));
+        let before = std::mem::replace(&mut state.head, head);
+        if before.compacted != state.head.compacted || !before.is_swept_to(before.compacted) {
+            self.changed.notify_waiters();
+        }
+        drop(state);
+        let mut answers = self.answers.lock();
+        for (request, answer) in changes.answers {
+            answers.entry(request).and_modify(|place| *place = Some(answer));
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! One stream of watchers. It works only when its connection asks for the next message, so a slow client costs a position for
+//! each watcher.
+//!
+//! It goes in rounds. A round takes the marks and the revision from the hub, and gives each watcher that is behind one page, up
+//! to that revision. After a request for progress, the revision stays until all have reached it: a client resumes behind the
+//! progress that it was told, and would get later events twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::{pending, ready};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, ReadyChunks};
+use futures::{FutureExt, StreamExt};
+use openraft_node::Consistency;
+use openraft_node::engine::Timestamp;
+use prost::Message;
+use tokio::sync::Notify;
+
+use super::Server;
+use crate::api::{Error, Event, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::store::Selection;
+
+/// The id in a message that is for no single watcher.
+const NO_WATCHER: i64 = -1;
+/// How many watchers a member has at most, and how long their keys may be. Together, that bounds their memory.
+const MOST_WATCHERS: usize = 1 << 20;
+const MOST_KEY_BYTES_OF_A_STREAM: usize = 16 << 20;
+/// How many requests are taken from the connection at once.
+const REQUESTS_AT_ONCE: usize = 64;
+/// How long a new watcher waits until the member has what was committed before it.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
+
+struct Stream {
+    server: Server,
+    number: u64,
+    wake: Arc<Notify>,
+    /// `None` when the client has closed its half. It still listens then.
+    requests: Option<ReadyChunks<BoxStream<'static, Result<WatchRequest, Error>>>>,
+    unhandled: VecDeque<WatchRequest>,
+    watchers: BTreeMap<i64, Watcher>,
+    key_bytes: usize,
+    next_id: i64,
+    /// That of the round. A watcher that is not in `behind` has had all its events up to it.
+    revision: i64,
+    /// The next revision that each of the others must read.
+    behind: BTreeMap<i64, i64>,
+    /// Those that have not had their page in this round.
+    round: Vec<i64>,
+    owes_progress: bool,
+    next_tick: Timestamp,
+    unsent: VecDeque<WatchResponse>,
+}
+
+struct Watcher {
+    selection: Selection,
+    start: i64,
+    key_bytes: usize,
+    wants_progress: bool,
+    takes_fragments: bool,
+    /// Whether it has had events since the last tick.
+    is_busy: bool,
+}
+
+impl Server {
+    /// Serves a stream of watchers. It ends only with an error.
+    pub fn watch(
+        self,
+        requests: BoxStream<'static, Result<WatchRequest, Error>>,
+    ) -> BoxStream<'static, Result<WatchResponse, Error>> {
+        let (number, wake) = self.shared.hub.lock().open_stream();
+        let stream = Stream {
+            next_tick: self.shared.env.now() + self.shared.settings.progress_interval,
+            server: self,
+            number,
+            wake,
+            requests: Some(requests.ready_chunks(REQUESTS_AT_ONCE)),
+            unhandled: VecDeque::new(),
+            watchers: BTreeMap::new(),
+            key_bytes: 0,
+            next_id: 0,
+            revision: 0,
+            behind: BTreeMap::new(),
+            round: Vec::new(),
+            owes_progress: false,
+            unsent: VecDeque::new(),
+        };
+        stream::try_unfold(stream, async |mut stream| Ok(Some((stream.next().await?, stream)))).boxed()
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        while let Some(id) = self.watchers.keys().next().copied() {
+            self.remove(id);
+        }
+        self.server.shared.hub.lock().close_stream(self.number);
+    }
+}
+
+impl Stream {
+    async fn next(&mut self) -> Result<WatchResponse, Error> {
+        loop {
+            if let Some(message) = self.unsent.pop_front() {
+                return Ok(message);
+            } else if let Some(id) = self.round.pop() {
+                self.advance(id).await?;
+            } else if self.owes_progress {
+                self.settle_progress();
+            } else if let Some(request) = self.unhandled.pop_front() {
+                self.handle(request);
+            } else {
+                self.wait().await?;
+            }
+        }
+    }
+
+    /// Waits until there is something to do, and begins a round.
+    async fn wait(&mut self) -> Result<(), Error> {
+        let shared = self.server.shared.clone();
+        let requests =
+            self.requests.as_mut().map_or(pending().left_future(), |requests| requests.next().right_future());
+        tokio::select! {
+            biased;
+            arrived = requests => self.accept(arrived).await?,
+            () = ready(()), if !self.behind.is_empty() => {}
+            () = self.wake.notified() => {}
+            () = shared.env.sleep_until(self.next_tick) => {}
+        }
+        let is_tick = shared.env.now() >= self.next_tick;
+        if is_tick {
+            self.next_tick = shared.env.now() + shared.settings.progress_interval;
+            self.server.check_follows().await?;
+        }
+        self.begin_round();
+        if is_tick {
+            self.tell_quiet_watchers();
+        }
+        Ok(())
+    }
+
+    async fn accept(&mut self, arrived: Option<Vec<Result<WatchRequest, Error>>>) -> Result<(), Error> {
+        match arrived {
+            Some(requests) => self.unhandled = requests.into_iter().collect::<Result<_, _>>()?,
+            None => self.requests = None,
+        }
+        let server = &self.server;
+        server.caught_up().await?;
+        let mut new = self.unhandled.iter().filter_map(|request| request.create_request.as_ref());
+        if new.any(|create| create.start_revision == 0) {
+            // Otherwise a follower could show a write as new that its client has made before. A member that is cut off
+            // watches from what it has, as in etcd.
+            if server.check_leader().is_ok() {
+                let confirming = server.node.raft_node().confirm_read(Consistency::Linearizable);
+                drop(server.shared.env.timeout(CONFIRMED_WITHIN, confirming).await);
+            }
+            server.check_follows().await?;
+        }
+        Ok(())
+    }
+
+    fn begin_round(&mut self) {
+        let (revision, marks) = self.server.shared.hub.lock().take_marks(self.number);
+        self.revision = revision;
+        for (id, mark) in marks {
+            let from = mark.max(self.watchers[&id].start);
+            if from <= revision {
+                self.behind.entry(id).or_insert(from);
+            }
+        }
+        self.round = self.behind.keys().rev().copied().collect();
+    }
+
+    /// Gives a watcher its next page.
+    async fn advance(&mut self, id: i64) -> Result<(), Error> {
+        let (selection, from, through) =
+            (self.watchers[&id].selection.clone(), self.behind[&id], self.revision);
+        let in_ring = self.server.shared.hub.lock().page(&selection, from, through);
+        let page = match in_ring {
+            Some(page) => Ok(page),
+            None => {
+                let look = move |view: &crate::store::View| {
+                    Ok(view.page(&selection, from, through)?.ok_or(view.head().compacted))
+                };
+                self.server.read(Consistency::Stale, look).await?
+            }
+        };
+        match page {
+            Ok(page) => {
+                if page.next > through {
+                    self.behind.remove(&id)
+                } else {
+                    self.behind.insert(id, page.next)
+                };
+                self.send_events(id, page.events);
+            }
+            Err(compacted) => {
+                self.remove(id);
+                self.send_compacted(id, compacted);
+            }
+        }
+        Ok(())
+    }
+
+    fn message(&self, watch_id: i64, revision: i64) -> WatchResponse {
+        WatchResponse { header: self.server.header(revision), watch_id, ..WatchResponse::default() }
+    }
+
+    fn send_compacted(&mut self, id: i64, compact_revision: i64) {
+        self.unsent.push_back(WatchResponse { canceled: true, compact_revision, ..self.message(id, 0) });
+    }
+
+    fn send_events(&mut self, id: i64, events: Vec<Event>) {
+        if events.is_empty() {
+            return;
+        }
+        let empty = self.message(id, self.revision);
+        let watcher = self.watchers.get_mut(&id).expect("only its watchers are behind");
+        watcher.is_busy = true;
+        let most =
+            if watcher.takes_fragments { self.server.shared.settings.max_request_bytes } else { usize::MAX };
+        let (mut message, mut bytes) = (empty.clone(), 0);
+        for event in events {
+            // Each event has a few bytes of framing.
+            let weight = event.encoded_len() + 8;
+            if bytes > 0 && bytes + weight > most {
+                self.unsent.push_back(WatchResponse {
+                    fragment: true,
+                    ..std::mem::replace(&mut message, empty.clone())
+                });
+                bytes = 0;
+            }
+            bytes += weight;
+            message.events.push(event);
+        }
+        self.unsent.push_back(message);
+    }
+
+    fn settle_progress(&mut self) {
+        self.round = self.behind.keys().rev().copied().collect();
+        self.owes_progress = !self.round.is_empty();
+        // The answer speaks for all watchers. One that begins in the future would resume too early.
+        let latest_start = self.watchers.values().map(|watcher| watcher.start).max();
+        if !self.owes_progress && latest_start.is_some_and(|start| start <= self.revision + 1) {
+            self.unsent.push_back(self.message(NO_WATCHER, self.revision));
+        }
+    }
+
+    fn tell_quiet_watchers(&mut self) {
+        let progress = self.message(NO_WATCHER, self.revision);
+        for (id, watcher) in &mut self.watchers {
+            let is_current = !self.behind.contains_key(id) && watcher.start <= self.revision + 1;
+            if !std::mem::take(&mut watcher.is_busy) && watcher.wants_progress && is_current {
+                self.unsent.push_back(WatchResponse { watch_id: *id, ..progress.clone() });
+            }
+        }
+    }
+
+    fn handle(&mut self, request: WatchRequest) {
+        let revision = self.server.shared.hub.lock().revision();
+        if let Some(create) = request.create_request {
+            if let Err(reason) = self.create(&create) {
+                let refusal =
+                    WatchResponse { created: true, canceled: true, ..self.message(NO_WATCHER, revision) };
+                self.unsent.push_back(WatchResponse { cancel_reason: reason.to_owned(), ..refusal });
+            }
+        } else if let Some(cancel) = request.cancel_request {
+            if self.remove(cancel.watch_id) {
+                self.unsent
+                    .push_back(WatchResponse { canceled: true, ..self.message(cancel.watch_id, revision) });
+            }
+        } else if request.progress_request.is_some() {
+            self.begin_round();
+            self.owes_progress = true;
+        }
+    }
+
+    fn create(&mut self, request: &WatchCreateRequest) -> Result<(), &'static str> {
+        // Copies, because the bytes of a request share the buffer of their connection.
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+        let (span, key_bytes) = (
+            Span::new(&key, &Bytes::copy_from_slice(&request.range_end)),
+            key.len() + request.range_end.len(),
+        );
+        let shared = self.server.shared.clone();
+        let mut hub = shared.hub.lock();
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        } else if !span.contains(&key) {
+            return Err("mvcc: watcher range is empty");
+        } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+        } else if hub.watchers() >= MOST_WATCHERS || self.key_bytes + key_bytes > MOST_KEY_BYTES_OF_A_STREAM {
+            return Err("etcdserver: too many requests");
+        }
+        let id = if request.watch_id == 0 { self.draw_id() } else { request.watch_id };
+        let (revision, compacted) = (hub.revision(), hub.compacted());
+        let start = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
+        if start >= compacted {
+            hub.add((self.number, id), &span, start);
+            let leaves_out = |filter: Filter| request.filters.contains(&filter.into());
+            let (puts, deletions) = (!leaves_out(Filter::NoPut), !leaves_out(Filter::NoDelete));
+            let selection =
+                Selection { span, puts, deletions, prev_kv_after: request.prev_kv.then_some(compacted) };
+            let (wants_progress, takes_fragments) = (request.progress_notify, request.fragment);
+            self.watchers.insert(
+                id,
+                Watcher { selection, start, key_bytes, wants_progress, takes_fragments, is_busy: false },
+            );
+            self.key_bytes += key_bytes;
+        }
+        drop(hub);
+        self.unsent.push_back(WatchResponse { created: true, ..self.message(id, revision) });
+        if start < compacted {
+            self.send_compacted(id, compacted);
+        }
+        Ok(())
+    }
+
+    fn draw_id(&mut self) -> i64 {
+        let id = (self.next_id..)
+            .find(|id| !self.watchers.contains_key(id))
+            .expect("there are fewer watchers than ids");
+        self.next_id = id + 1;
+        id
+    }
+
+    /// Returns whether there was such a watcher.
+    fn remove(&mut self, id: i64) -> bool {
+        let Some(watcher) = self.watchers.remove(&id) else { return false };
+        self.server.shared.hub.lock().remove((self.number, id), &watcher.selection.span);
+        self.behind.remove(&id);
+        self.key_bytes -= watcher.key_bytes;
+        true
+    }
+}

@@ -1,0 +1,102 @@
+//! `Command`: what the log holds.
+//!
+//! It is stored in the form of Protocol Buffers, so later releases can add fields, such as the user who asks, and actions,
+//! such as imported revisions. Whatever changes the effect of a command needs a new version of the application
+//! (`NodeBuilder::app_version`), because this release skips fields that it does not know.
+
+use bytes::Bytes;
+use prost::Message;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::api::{AlarmRequest, LeaseGrantRequest, Member, Op, RequestOp};
+
+/// One entry of the log.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Command {
+    /// The process that waits for the answer. Each start draws a number. 0 is nobody.
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    /// Counts the commands of that process.
+    #[prost(uint64, tag = "2")]
+    pub request: u64,
+    /// `None` if it is of a later release.
+    #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    pub action: Option<Action>,
+}
+
+/// What a command does.
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub enum Action {
+    /// A put, a deletion or a transaction that has passed [`check`](crate::api::check).
+    #[prost(message, tag = "3")]
+    Keys(RequestOp),
+    /// Gives up the history before this revision.
+    #[prost(int64, tag = "4")]
+    Compact(i64),
+    /// Looks at this many events of the compacted history, and deletes what they have replaced.
+    #[prost(uint32, tag = "5")]
+    Sweep(u32),
+    /// Makes a lease. Its id is chosen already.
+    #[prost(message, tag = "6")]
+    Grant(LeaseGrantRequest),
+    /// Ends this lease, and deletes its keys.
+    #[prost(int64, tag = "7")]
+    Revoke(i64),
+    /// Begins the time of leases anew.
+    #[prost(message, tag = "8")]
+    Renew(Renewal),
+    /// Ends leases whose time is over.
+    #[prost(message, tag = "9")]
+    Expire(Expiry),
+    /// Notes the name and the client URLs of a member.
+    #[prost(message, tag = "10")]
+    Announce(Member),
+    /// Raises or ends an alarm.
+    #[prost(message, tag = "11")]
+    Alarm(AlarmRequest),
+}
+
+/// The leases that the clients of one node have renewed within a moment.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Renewal {
+    /// Their ids.
+    #[prost(int64, repeated, tag = "1")]
+    pub ids: Vec<i64>,
+}
+
+/// The leases whose time is over on the leader's clock.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Expiry {
+    /// As the leader has seen them. One that was renewed since then stays.
+    #[prost(message, repeated, tag = "1")]
+    pub leases: Vec<super::Lease>,
+}
+
+impl Command {
+    /// Whether a quota, or an alarm for lack of space, refuses this.
+    pub fn adds_data(&self) -> bool {
+        match &self.action {
+            Some(Action::Keys(request)) => request.has(|op| matches!(op, Op::Put(_))),
+            action => matches!(action, Some(Action::Grant(_))),
+        }
+    }
+}
+
+/// A command for whose answer nobody waits.
+impl From<Action> for Command {
+    fn from(action: Action) -> Self {
+        Self { action: Some(action), ..Self::default() }
+    }
+}
+
+impl Serialize for Command {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.encode_to_vec())
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::decode(Bytes::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}

@@ -1,0 +1,238 @@
+//! The replicated state: keys with their history, leases, the members' names, and alarms.
+//!
+//! A request that changes keys takes exactly one new revision. No command fails in `apply`, where that would stop every
+//! member: one that turns out invalid is checked before its first change, and its client gets the error.
+//!
+//! # Layout
+//!
+//! - this file: [`Store`], which is the [`DiskApp`], and what it tells its [`Observer`].
+//! - `command`: what the log holds.
+//! - `rows`: the tables, and the checksum of each row.
+//! - `keyspace`: versions of keys, and ranges. `plan`: which operations a transaction carries out, and whether it may.
+//! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
+//! - `view`: reads. `history`: the events for a watcher.
+//! - `snapshot`: the whole state as a stream.
+
+mod command;
+mod history;
+mod keyspace;
+mod plan;
+mod rows;
+mod snapshot;
+mod sweep;
+mod view;
+mod writer;
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::sync::{Arc, OnceLock};
+
+use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError};
+use parking_lot::{Mutex, RwLock};
+use redb::{Database, Durability, ReadableDatabase, ReadableTable};
+
+pub use self::command::{Action, Command, Expiry, Renewal};
+pub use self::history::{Page, Selection};
+pub use self::rows::{Head, Lease};
+use self::rows::{RECORDS, failed};
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::snapshot::{read_rows, write_rows};
+pub use self::sweep::SWEEP_STEP;
+pub use self::view::View;
+use self::writer::Writer;
+use crate::api::{AlarmMember, Error, Event, RequestOp, ResponseOp};
+
+/// The database of one replica.
+pub struct Store {
+    database: Database,
+    /// The database's file, for its length.
+    file: Arc<File>,
+    /// Until the node uses this database.
+    waiting: Mutex<Option<Introduction>>,
+    observer: OnceLock<Arc<dyn Observer>>,
+    /// Views wait for this, so that no client reads a revision before the observer knows it.
+    publishing: RwLock<()>,
+}
+
+/// The observer, and what it is told first.
+type Introduction = (Arc<dyn Observer>, Head, Vec<Lease>);
+
+/// The part of a server that follows its store. Both calls hold up writes, so they must not wait.
+pub trait Observer: Send + Sync {
+    /// The [`Command::process`] of this server. Only its commands get answers.
+    fn process(&self) -> u64;
+
+    /// How many bytes of events it takes from one batch.
+    fn room_for_events(&self) -> usize;
+
+    /// The node uses another state from now on: at its start, and after a snapshot.
+    fn replaced(&self, head: Head, leases: Vec<Lease>);
+
+    /// A batch is committed, and the next view will show it.
+    fn applied(&self, head: Head, changes: Changes);
+}
+
+/// What a batch has done.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// With their previous versions. `None` if there was no room for them.
+    pub events: Option<Vec<Event>>,
+    /// The leases that were granted or renewed, and with `None` those that have ended.
+    pub leases: Vec<(i64, Option<Lease>)>,
+    /// By [`Command::request`].
+    pub answers: Vec<(u64, Result<Outcome, Error>)>,
+}
+
+/// What a command has done. Each kind fills in what it has.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The revision after the command.
+    pub revision: i64,
+    /// The answer to an operation on keys.
+    pub response: ResponseOp,
+    /// The time to live of each lease that was granted or renewed, or 0 if there is no such lease.
+    pub ttls: Vec<i64>,
+    /// The alarm that was raised or ended.
+    pub alarm: Option<AlarmMember>,
+}
+
+/// Why a request has no answer.
+enum Fault {
+    /// The request is wrong, on every replica.
+    Refused(Error),
+    /// This replica's database has failed.
+    Failed(StateError),
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<StateError> for Fault {
+    fn from(error: StateError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Keeps what is for the client apart from what is for the library.
+fn divide<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
+    match result {
+        Ok(answer) => Ok(Ok(answer)),
+        Err(Fault::Refused(error)) => Ok(Err(error)),
+        Err(Fault::Failed(error)) => Err(error),
+    }
+}
+
+impl Store {
+    /// Opens the database with a cache of `cache_bytes`, or creates it.
+    ///
+    /// # Errors
+    /// If redb fails, or a later release has written the database.
+    pub fn open(
+        opening: &Opening,
+        cache_bytes: usize,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> Result<Self, StateError> {
+        let path = opening.directory.join("meta.redb");
+        let database = Database::builder().set_cache_size(cache_bytes).create(&path).map_err(failed)?;
+        let store = Self {
+            database,
+            file: Arc::new(File::open(path)?),
+            waiting: Mutex::new(None),
+            observer: OnceLock::new(),
+            publishing: RwLock::new(()),
+        };
+        // A view can open only tables that exist.
+        store.change(|_| Ok(()))?;
+        if let Some(observer) = observer {
+            let view = store.view()?;
+            *store.waiting.lock() = Some((observer, view.head().clone(), view.leases()?));
+        }
+        Ok(store)
+    }
+
+    /// Runs one transaction, and does not sync it.
+    fn change(&self, work: impl FnOnce(&mut Writer<'_>) -> Result<(), StateError>) -> Result<(), StateError> {
+        let observer = self.observer.get();
+        let mut transaction = self.database.begin_write().map_err(failed)?;
+        transaction.set_durability(Durability::None)?;
+        let mut writer = Writer::open(&transaction, observer.map(|observer| &**observer))?;
+        work(&mut writer)?;
+        let (head, changes) = writer.close()?;
+        let _publishing = self.publishing.write();
+        transaction.commit().map_err(failed)?;
+        if let Some(observer) = observer {
+            observer.applied(head, changes);
+        }
+        Ok(())
+    }
+}
+
+impl Protocol for Store {
+    type Command = Command;
+    /// The node that was asked makes the answer when it applies the command itself.
+    type Reply = ();
+    /// One that changes nothing.
+    type Query = RequestOp;
+    type Answer = Result<ResponseOp, Error>;
+}
+
+impl DiskApp for Store {
+    type View = View;
+
+    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
+        self.change(|writer| {
+            let records = batch.run(|log_id, command| writer.execute(log_id.index, command))?;
+            records.iter().try_for_each(|(key, value)| writer.set_record(key, value.as_deref()))
+        })
+    }
+
+    fn sync(&self) -> Result<(), StateError> {
+        let mut transaction = self.database.begin_write().map_err(failed)?;
+        // Otherwise the start after a crash reads the whole file.
+        transaction.set_quick_repair(true);
+        transaction.commit().map_err(failed)
+    }
+
+    fn view(&self) -> Result<View, StateError> {
+        let publishing = self.publishing.read();
+        let transaction = self.database.begin_read().map_err(failed)?;
+        drop(publishing);
+        View::open(transaction, self.file.clone())
+    }
+
+    fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+        let records = view.table(RECORDS)?;
+        let rows = records.iter().map_err(failed)?;
+        rows.map(|row| row.map(|(key, value)| (key.value().to_vec(), value.value().to_vec())).map_err(failed))
+            .collect()
+    }
+
+    fn query(view: &View, query: RequestOp) -> Result<Self::Answer, StateError> {
+        divide(view.answer(&query))
+    }
+
+    fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
+        snapshot::write(view, out)
+    }
+
+    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
+        snapshot::restore(self, input)
+    }
+
+    fn size(view: &View) -> Result<Option<u64>, StateError> {
+        Ok(Some(view.head().used_bytes))
+    }
+
+    fn hash(view: &View) -> Result<Option<u64>, StateError> {
+        Ok(Some(view.head().hash))
+    }
+
+    fn enter_service(&self) {
+        if let Some((observer, head, leases)) = self.waiting.lock().take() {
+            self.observer.get_or_init(|| observer).replaced(head, leases);
+        }
+    }
+}

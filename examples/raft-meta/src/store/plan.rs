@@ -1,0 +1,124 @@
+//! `Step`: which operations a request carries out. They are all chosen, and checked, before the first one changes anything.
+
+use openraft_node::StateError;
+use redb::ReadableTable;
+
+use super::Fault;
+use super::keyspace::Keyspace;
+use super::rows::{Head, IndexKey, Place, Sealed};
+use crate::api::{
+    Compare, CompareTarget, DeleteRangeRequest, Error, KeyValue, Op, PutRequest, RangeRequest, Relation,
+    RequestOp, ResponseHeader, ResponseOp, Span, TxnResponse,
+};
+
+pub(super) enum Step<'a> {
+    Single(Single<'a>),
+    Txn { succeeded: bool, steps: Vec<Step<'a>> },
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Single<'a> {
+    Range(&'a RangeRequest),
+    Put(&'a PutRequest),
+    Delete(&'a DeleteRangeRequest),
+}
+
+impl<'a> Step<'a> {
+    /// Its reads, puts and deletions, in their order.
+    pub(super) fn singles(&self) -> Vec<Single<'a>> {
+        match self {
+            Self::Single(single) => vec![*single],
+            Self::Txn { steps, .. } => steps.iter().flat_map(Self::singles).collect(),
+        }
+    }
+
+    /// Every replica checks the reads, also one that makes no answer: a wrong one cancels the writes.
+    pub(super) fn check_reads(&self, head: &Head) -> Result<(), Error> {
+        // A negative revision is the present one, except in a transaction.
+        let least = if matches!(self, Self::Txn { .. }) { i64::MIN } else { 1 };
+        self.singles().into_iter().try_for_each(|single| match single {
+            Single::Range(&RangeRequest { revision, .. }) if revision > head.revision => {
+                Err(Error::FUTURE_REVISION)
+            }
+            Single::Range(&RangeRequest { revision, .. })
+                if revision != 0 && (least..head.compacted).contains(&revision) =>
+            {
+                Err(Error::COMPACTED)
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Calls `carry_out` for each read, put and deletion, and puts their answers together. The header of a transaction is
+    /// empty.
+    pub(super) fn run(
+        &self,
+        carry_out: &mut dyn FnMut(Single<'a>) -> Result<ResponseOp, StateError>,
+    ) -> Result<ResponseOp, StateError> {
+        match self {
+            Self::Single(single) => carry_out(*single),
+            Self::Txn { succeeded, steps } => {
+                let responses = steps.iter().map(|step| step.run(carry_out)).collect::<Result<_, _>>()?;
+                Ok(TxnResponse { header: ResponseHeader::at(0), succeeded: *succeeded, responses }.into())
+            }
+        }
+    }
+}
+
+/// Gives the outermost transaction its revision.
+pub(super) fn conclude(mut response: ResponseOp, revision: i64) -> ResponseOp {
+    if let Some(txn) = &mut response.response_txn {
+        txn.header = ResponseHeader::at(revision);
+    }
+    response
+}
+
+impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspace<I, E> {
+    pub(super) fn plan<'a>(&self, request: &'a RequestOp, revision: i64) -> Result<Step<'a>, Fault> {
+        Ok(Step::Single(match request.op().ok_or(Error::KEY_NOT_FOUND)? {
+            Op::Range(range) => Single::Range(range),
+            Op::Put(put) => Single::Put(put),
+            Op::Delete(delete) => Single::Delete(delete),
+            Op::Txn(txn) => {
+                let mut succeeded = true;
+                for condition in &txn.compare {
+                    succeeded = succeeded && self.holds(condition, revision)?;
+                }
+                let branch = if succeeded { &txn.success } else { &txn.failure };
+                let steps =
+                    branch.iter().map(|inner| self.plan(inner, revision)).collect::<Result<_, _>>()?;
+                return Ok(Step::Txn { succeeded, steps });
+            }
+        }))
+    }
+
+    /// A range without keys compares as zeros, but has no value.
+    fn holds(&self, condition: &Compare, revision: i64) -> Result<bool, StateError> {
+        let (mut holds, of_values) = (None, condition.target() == CompareTarget::Value);
+        self.scan(&Span::new(&condition.key, &condition.range_end), revision, &mut |_, found| {
+            let kv =
+                if of_values { self.load(found.place)? } else { found.without_value(Default::default()) };
+            Ok(*holds.insert(holds_for(condition, &kv)))
+        })?;
+        Ok(holds.unwrap_or_else(|| !of_values && holds_for(condition, &KeyValue::default())))
+    }
+}
+
+/// As in etcd, an unknown field is equal, and an unknown relation holds.
+fn holds_for(condition: &Compare, kv: &KeyValue) -> bool {
+    let order = match CompareTarget::try_from(condition.target) {
+        Ok(CompareTarget::Version) => kv.version.cmp(&condition.version()),
+        Ok(CompareTarget::Create) => kv.create_revision.cmp(&condition.create_revision()),
+        Ok(CompareTarget::Mod) => kv.mod_revision.cmp(&condition.mod_revision()),
+        Ok(CompareTarget::Value) => kv.value[..].cmp(condition.value()),
+        Ok(CompareTarget::Lease) => kv.lease.cmp(&condition.lease()),
+        Err(_) => std::cmp::Ordering::Equal,
+    };
+    match Relation::try_from(condition.result) {
+        Ok(Relation::Equal) => order.is_eq(),
+        Ok(Relation::Greater) => order.is_gt(),
+        Ok(Relation::Less) => order.is_lt(),
+        Ok(Relation::NotEqual) => order.is_ne(),
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,132 @@
+//! The whole state as a stream, for a peer or a backup.
+//!
+//! It is the format as one byte, and then rows, each behind its length of four bytes: the events in their order, the leases,
+//! the members, and last the head. The index and the keys of leases are made again from the events.
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use openraft_node::{DiskApp, StateError};
+use prost::Message;
+use redb::ReadableTable;
+
+use super::rows::{self, FORMAT, Head, Lease, Version, failed};
+use super::writer::Writer;
+use super::{Store, View};
+use crate::api::{KeyValue, Member};
+
+/// A restore syncs after this many bytes, so that redb can use its pages again.
+const RESTORED_AT_ONCE: usize = 32 << 20;
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Row {
+    /// Of an event, in its revision.
+    #[prost(uint32, tag = "1")]
+    position: u32,
+    #[prost(oneof = "Content", tags = "2, 3, 4, 5")]
+    content: Option<Content>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum Content {
+    #[prost(message, tag = "2")]
+    Event(KeyValue),
+    #[prost(message, tag = "3")]
+    Lease(Lease),
+    #[prost(message, tag = "4")]
+    Member(Member),
+    #[prost(message, tag = "5")]
+    Head(Head),
+}
+
+fn later() -> StateError {
+    StateError::new("a later release of raft-meta has written this snapshot")
+}
+
+pub(crate) fn write_rows(
+    rows: &mut dyn Iterator<Item = Result<Row, StateError>>,
+    out: &mut dyn Write,
+) -> Result<(), StateError> {
+    out.write_all(&[FORMAT as u8])?;
+    for row in rows {
+        let row = row?.encode_to_vec();
+        out.write_all(&u32::try_from(row.len())?.to_le_bytes())?;
+        out.write_all(&row)?;
+    }
+    Ok(())
+}
+
+/// The rows up to the head, or to the first error.
+pub(crate) fn read_rows(
+    input: &mut dyn Read,
+) -> Result<impl Iterator<Item = Result<Row, StateError>>, StateError> {
+    let mut format = [0];
+    input.read_exact(&mut format)?;
+    if u32::from(format[0]) != FORMAT {
+        return Err(later());
+    }
+    let mut has_ended = false;
+    Ok(std::iter::from_fn(move || {
+        let row = (!has_ended).then(|| read_row(input))?;
+        has_ended = matches!(row, Err(_) | Ok(Row { content: Some(Content::Head(_)), .. }));
+        Some(row)
+    }))
+}
+
+fn read_row(input: &mut dyn Read) -> Result<Row, StateError> {
+    let (mut length, mut bytes) = ([0; 4], Vec::new());
+    input.read_exact(&mut length)?;
+    let length = u64::from(u32::from_le_bytes(length));
+    if input.take(length).read_to_end(&mut bytes)? as u64 != length {
+        return Err(StateError::new("the snapshot ends inside a row"));
+    }
+    Ok(Row::decode(Bytes::from(bytes))?)
+}
+
+/// Also reads the rows that it does not write, so that the library's `doctor` finds their damage.
+pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
+    view.table(rows::LEASE_KEYS)?
+        .iter()
+        .map_err(failed)?
+        .try_for_each(|row| rows::entry::<_, ()>(row).map(drop))?;
+    let mut index = view.keys.index.iter().map_err(failed)?;
+    let events = view.keys.events.iter().map_err(failed)?.map(|row| {
+        rows::entry::<_, Version>(
+            index.next().ok_or_else(|| StateError::damaged("the index lacks an event"))?,
+        )?;
+        let (place, kv) = rows::entry(row)?;
+        Ok(Row { position: place.value().1, content: Some(Content::Event(kv)) })
+    });
+    let leases = view.leases()?.into_iter().map(Content::Lease);
+    let rest = leases
+        .chain(view.members()?.into_iter().map(Content::Member))
+        .chain([Content::Head(view.head().clone())]);
+    write_rows(&mut events.chain(rest.map(|content| Ok(Row { position: 0, content: Some(content) }))), out)?;
+    index.next().map_or(Ok(()), |_| Err(StateError::damaged("the index names an event that is gone")))
+}
+
+pub(super) fn restore(store: &Store, input: &mut dyn Read) -> Result<(), StateError> {
+    let mut rows = read_rows(input)?.peekable();
+    while rows.peek().is_some() {
+        store.change(|writer| {
+            let mut bytes = 0;
+            while let Some(row) = rows.next_if(|_| bytes < RESTORED_AT_ONCE).transpose()? {
+                bytes += row.encoded_len();
+                restore_row(writer, row)?;
+            }
+            Ok(())
+        })?;
+        store.sync()?;
+    }
+    Ok(())
+}
+
+fn restore_row(writer: &mut Writer<'_>, row: Row) -> Result<(), StateError> {
+    match row.content.ok_or_else(later)? {
+        Content::Event(kv) => writer.store(row.position, &kv, writer.keys.find(&kv.key, i64::MAX)?)?,
+        Content::Lease(lease) => drop(rows::insert(&mut writer.leases, lease.id, &lease)?),
+        Content::Member(member) => drop(rows::insert(&mut writer.members, member.id, &member)?),
+        Content::Head(head) => writer.head = head.known()?,
+    }
+    Ok(())
+}

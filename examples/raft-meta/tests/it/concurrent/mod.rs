@@ -1,0 +1,133 @@
+//! Many clients at once, under faults, on simulated machines and in real processes. Revisions give the order of all writes, so
+//! each answer can be checked against that order.
+//!
+//! - `load`: the clients, and the `History` of what they have seen.
+//! - `judge`: checks a history.
+//!
+//! `SEEDS=FIRST..END` chooses other seeds, and `CHAOS_SECONDS` how long real processes are tormented.
+
+mod judge;
+mod load;
+
+use std::time::Duration;
+
+use openraft_test_support::process::signal;
+use raft_meta::server::Settings;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::sleep;
+
+use self::load::History;
+use crate::members::{IDS, Members, simulate};
+use crate::plain::Form;
+use crate::processes::{Processes, RAFT_META};
+use crate::seeds;
+
+async fn a_moment(dice: &mut SmallRng) {
+    sleep(Duration::from_millis(dice.random_range(100..2_500))).await;
+}
+
+async fn simulated(seed: u64) -> History {
+    let ring_bytes = [0, 3_000, 1 << 20][seed as usize % 3];
+    let settings =
+        Settings { ring_bytes, progress_interval: Duration::from_millis(700), ..Settings::default() };
+    let (members, mut dice) = (Members::start_with(seed, settings).await, SmallRng::seed_from_u64(seed));
+    let cluster = &members.cluster;
+    let faults = async {
+        for _ in 0..8 {
+            let id = if dice.random() { cluster.leader().await } else { dice.random_range(1..=3) };
+            let (machine, fault) = (cluster.machine(id), dice.random_range(0..7));
+            let program = machine.program().unwrap();
+            match fault {
+                0 => machine.disk().cut_power_after(dice.random_range(0..9)),
+                1 => IDS.into_iter().for_each(|id| cluster.crash(id)),
+                2 | 3 => cluster.partition(&[id]),
+                4 => program.pause(),
+                5 => machine.disk().stall(Duration::from_secs(1)),
+                _ => drop(cluster.on(id, async |node| drop(node.transfer_leader(None).await)).await),
+            }
+            a_moment(&mut dice).await;
+            cluster.heal();
+            program.resume();
+            if fault <= 1 {
+                let down = if fault == 0 { &[id][..] } else { &IDS };
+                cluster.crash(id);
+                machine.disk().heal();
+                futures::future::join_all(down.iter().map(|id| members.restart(*id))).await;
+            }
+            a_moment(&mut dice).await;
+        }
+    };
+    let history = load::run(&IDS.map(|id| members.client(id)), seed, faults).await;
+    members.check_hashes();
+    history
+}
+
+#[test]
+fn simulated_clients_see_one_order_of_revisions() {
+    for seed in seeds(0..3) {
+        let verdict = judge::judge(&simulate(simulated(seed)));
+        eprintln!("seed {seed}: {}", verdict.unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}")));
+    }
+}
+
+#[tokio::test]
+async fn chaos_of_real_processes_leaves_one_order_of_revisions() {
+    let flags = ["--watch-progress-notify-interval=700ms"];
+    let (mut processes, seed) = (Processes::start(RAFT_META, 3, &flags), seeds(1..2).start);
+    let clients = [0, 1, 2].map(|member| processes.client(member, Form::Grpc));
+    let seconds: u64 = std::env::var("CHAOS_SECONDS").map_or(10, |seconds| seconds.parse().unwrap());
+    let mut dice = SmallRng::seed_from_u64(seed);
+    let faults = async {
+        // A round takes 2.6 s on average.
+        for round in 0..seconds * 10 / 26 {
+            let victims = if dice.random_ratio(1, 6) { vec![0, 1, 2] } else { vec![round as usize % 3] };
+            if dice.random_ratio(1, 3) {
+                victims.iter().for_each(|member| signal(processes.nodes.pid(*member), "STOP"));
+                a_moment(&mut dice).await;
+                victims.iter().for_each(|member| signal(processes.nodes.pid(*member), "CONT"));
+            } else {
+                processes.nodes.kill(&victims);
+                a_moment(&mut dice).await;
+                victims.iter().for_each(|member| processes.launch(*member, &flags));
+            }
+            a_moment(&mut dice).await;
+        }
+    };
+    let verdict = judge::judge(&load::run(&clients, seed, faults).await);
+    eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
+}
+
+#[test]
+fn the_judge_notices_a_history_that_is_altered() {
+    type Alter = fn(&mut History);
+    fn find<'a>(history: &'a mut History, path: &str) -> &'a mut load::Call {
+        history.calls.iter_mut().rfind(|call| call.path == path && call.answer.is_ok()).unwrap()
+    }
+    fn longest(history: &mut History) -> &mut Vec<serde_json::Value> {
+        &mut history.watches.iter_mut().max_by_key(|watch| watch.events.len()).unwrap().events
+    }
+    let history = simulate(simulated(2));
+    let alterations: [(&str, Alter); 8] = [
+        ("has no events", |it| drop(it.events.drain(..1))),
+        ("was not written", |it| find(it, "kv/put").request["value"] = "other".into()),
+        ("was refused", |it| find(it, "kv/put").answer = Err(raft_meta::api::Error::NO_LEADER)),
+        ("is answered with", |it| find(it, "kv/range").answer.as_mut().unwrap()["count"] = 99.into()),
+        ("began after", |it| {
+            let end = find(it, "kv/put").end;
+            it.calls.iter_mut().find(|call| call.answer.is_ok()).unwrap().start =
+                end + Duration::from_secs(1);
+        }),
+        ("the watcher", |it| drop(longest(it).remove(1))),
+        ("the watcher", |it| longest(it).extend_from_within(..1)),
+        ("too early", |it| {
+            it.leases.iter_mut().for_each(|lease| lease.lasts_until += Duration::from_secs(999))
+        }),
+    ];
+    for (words, alter) in alterations {
+        let mut altered = history.clone();
+        alter(&mut altered);
+        let wrong = judge::judge(&altered).expect_err(words);
+        assert!(wrong.contains(words), "{words}: {wrong}");
+    }
+}

@@ -1,0 +1,178 @@
+//! The differential tester: the same script goes to etcd and to us, and the answers must be equal, down to which fields are
+//! present.
+//!
+//! `tests/recorded` has scripts with the answers of etcd 3.5.30, so that `cargo test` needs no etcd: one for each rule that is
+//! easy to get wrong, and a few of seeds. The tests `beside_etcd` need one, which `ETCD` names.
+//!
+//! # Layout
+//!
+//! - `script`: steps, and their files. `generate`: the script of a seed.
+//! - `play`: sends a script, and leaves out of the answers what may differ.
+//! - `disturb`: what happens to our cluster between two steps.
+
+mod disturb;
+mod generate;
+mod play;
+mod script;
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use self::disturb::{Counts, Disturbed};
+use self::script::Step;
+use crate::members::simulate;
+use crate::plain::Form;
+use crate::processes::{Processes, RAFT_META, in_real_time};
+
+fn recorded(path: &str) -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "tests/recorded", path].iter().collect()
+}
+
+/// The answers of three simulated members, which are disturbed before one step in `one_in`.
+fn of_simulation(steps: &[Step], seed: u64, one_in: u32) -> (Vec<Value>, Counts) {
+    simulate(async {
+        let mut cluster = Disturbed::start(seed, one_in).await;
+        let answers = play::play(steps, &mut cluster).await;
+        (answers, cluster.end().await)
+    })
+}
+
+/// The answers of a new process.
+fn of_process(program: &str, form: Form, steps: &[Step]) -> Vec<Value> {
+    let processes = Processes::start(program, 1, &[]);
+    in_real_time(play::play(steps, &mut processes.client(0, form)))
+}
+
+/// The first step whose answers differ, and the words for it.
+fn difference(steps: &[Step], wanted: &[Value], got: &[Value]) -> Option<(usize, String)> {
+    assert!(wanted.len() == steps.len() && got.len() == steps.len());
+    let at = (0..steps.len()).find(|at| wanted[*at] != got[*at])?;
+    Some((at, format!("step {}: {}\n etcd: {}\n   we: {}", at + 1, steps[at], wanted[at], got[at])))
+}
+
+fn replay<T>(path: &str, answers: impl FnOnce(&[Step]) -> (Vec<Value>, T)) -> T {
+    let (steps, wanted) = script::read(&recorded(path));
+    let (got, rest) = answers(&steps);
+    difference(&steps, &wanted, &got).inspect(|(_, words)| panic!("{path}, {words}"));
+    rest
+}
+
+macro_rules! rules {
+    ($($name:ident,)*) => {
+        const RULES: &[&str] = &[$(stringify!($name)),*];
+        $(#[test]
+        fn $name() {
+            replay(concat!("rules/", stringify!($name), ".txt"), |steps| of_simulation(steps, 1, 4));
+        })*
+    };
+}
+
+rules! {
+    only_a_change_of_keys_takes_a_revision,
+    comparisons_see_the_state_before_and_operations_see_each_other,
+    a_missing_key_compares_as_zeros_but_has_no_value,
+    a_branch_writes_no_key_twice,
+    inner_headers_have_the_revision_of_their_moment,
+    the_count_ignores_limit_and_filters,
+    a_sort_target_without_an_order_sorts_only_the_first_keys,
+    an_invalid_request_changes_nothing,
+    an_invalid_read_cancels_the_writes_of_its_transaction,
+    a_compaction_keeps_the_events_of_its_revision,
+    a_watch_begins_with_the_next_revision_or_the_given_one,
+    a_compacted_watch_is_created_and_canceled,
+    the_keys_of_a_lease_go_in_one_revision,
+    a_lock_is_a_transaction_and_a_sorted_range,
+    large_requests_are_refused,
+    an_alarm_for_space_refuses_what_adds_data,
+}
+
+const RECORDED_SEEDS: [u64; 3] = [1, 2, 3];
+const RECORDED_STEPS: usize = 400;
+
+#[test]
+fn leader_changes_snapshots_and_restarts_change_no_answer() {
+    let runs = RECORDED_SEEDS
+        .map(|seed| replay(&format!("seeds/{seed}.txt"), |steps| of_simulation(steps, seed, 16)));
+    let has = |count: fn(&Counts) -> u32| runs.iter().map(count).sum::<u32>() > 0;
+    assert!(has(|it| it.transfers) && has(|it| it.restarts) && has(|it| it.snapshots), "{runs:?}");
+}
+
+#[test]
+fn a_process_answers_like_etcd_in_grpc_and_through_the_gateway() {
+    for form in [Form::Grpc, Form::Json] {
+        for path in ["seeds/1.txt", "rules/large_requests_are_refused.txt"] {
+            replay(path, |steps| (of_process(RAFT_META, form, steps), ()));
+        }
+    }
+}
+
+/// Leaves out steps as long as `fails` finds a difference. It returns the step at which it does.
+fn shrink(mut steps: Vec<Step>, at: usize, fails: impl Fn(&[Step]) -> Option<usize>) -> Vec<Step> {
+    steps.truncate(at + 1);
+    for size in
+        std::iter::successors(Some(steps.len().div_ceil(2)), |size| (*size > 1).then(|| size.div_ceil(2)))
+    {
+        let mut from = 0;
+        while from < steps.len() {
+            let fewer = [&steps[..from], steps.get(from + size..).unwrap_or_default()].concat();
+            match fails(&fewer) {
+                Some(at) => steps = fewer[..=at].to_vec(),
+                None => from += size,
+            }
+        }
+    }
+    steps
+}
+
+#[test]
+fn a_failed_script_shrinks_to_the_steps_that_matter() {
+    let steps: Vec<_> = (0..200).map(|number| Step::new("kv/put", json!(number))).collect();
+    let fails = |steps: &[Step]| {
+        let at = |number| steps.iter().position(|step| step.request == number);
+        at(17).and(at(90)).and(at(133))
+    };
+    assert_eq!(shrink(steps, 133, fails).iter().map(|step| &step.request).collect::<Vec<_>>(), [17, 90, 133]);
+}
+
+fn etcd() -> String {
+    std::env::var("ETCD").expect("ETCD must name the program of etcd 3.5")
+}
+
+/// `SEEDS=4..54` chooses others.
+#[test]
+#[ignore = "needs etcd"]
+fn beside_etcd_seeds_get_the_same_answers() {
+    for seed in crate::seeds(4..6) {
+        let form = if seed % 2 == 0 { Form::Grpc } else { Form::Json };
+        let compare = |steps: &[Step]| {
+            let wanted = of_process(&etcd(), form, steps);
+            difference(steps, &wanted, &of_process(RAFT_META, form, steps))
+                .or_else(|| difference(steps, &wanted, &of_simulation(steps, seed, 50).0))
+        };
+        let steps = generate::script(seed, 1_000);
+        if let Some((at, words)) = compare(&steps) {
+            eprintln!("seed {seed}, {words}\nshrinking");
+            let steps = shrink(steps, at, |steps| Some(compare(steps)?.0));
+            steps.iter().for_each(|step| eprintln!("{step}"));
+            panic!("seed {seed}, {}", compare(&steps).map_or(words, |(_, words)| words));
+        }
+    }
+}
+
+/// With `RECORD=1`, this writes the files anew. Steps of a rule may be added without answers.
+#[test]
+#[ignore = "needs etcd"]
+fn beside_etcd_the_recorded_answers_are_its_own() {
+    let rules = RULES.iter().map(|name| (format!("rules/{name}.txt"), None));
+    for (path, seed) in rules.chain(RECORDED_SEEDS.map(|seed| (format!("seeds/{seed}.txt"), Some(seed)))) {
+        if std::env::var_os("RECORD").is_some() {
+            let steps = seed.map_or_else(
+                || script::read(&recorded(&path)).0,
+                |seed| generate::script(seed, RECORDED_STEPS),
+            );
+            script::write(&recorded(&path), &steps, &of_process(&etcd(), Form::Grpc, &steps));
+        }
+        replay(&path, |steps| (of_process(&etcd(), Form::Json, steps), ()));
+    }
+}

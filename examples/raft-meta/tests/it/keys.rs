@@ -1,0 +1,190 @@
+//! Keys, where etcd cannot be the reference: faults, limits, and requests on which it would stop.
+
+use std::time::Duration;
+
+use raft_meta::api::{Error, MAX_NESTING};
+use raft_meta::server::{Retention, Settings};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::members::{IDS, Members};
+use crate::plain::{list, number, revision};
+
+fn all() -> Value {
+    json!({"key": "\0", "range_end": "\0"})
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_its_transaction_has_deleted_has_no_value_to_keep() {
+    let members = Members::start(1).await;
+    members.client(1).put("b", "1").await;
+    for kept in ["ignore_value", "ignore_lease"] {
+        let deletion = json!({"request_delete_range": {"key": "a", "range_end": "\0"}});
+        let txn = json!({"success": [deletion, {"request_put": {"key": "b", kept: true}}]});
+        assert_eq!(members.client(1).ask("kv/txn", txn).await, Err(Error::KEY_NOT_FOUND));
+    }
+    for id in IDS {
+        assert_eq!(members.client(id).get("b").await, "1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_written_twice_in_a_revision_survives_a_snapshot_and_a_compaction() {
+    let members = Members::start(2).await;
+    let ([leader, behind, _], put) =
+        (members.roles().await, |key| json!({"request_put": {"key": key, "value": "2"}}));
+    let (client, delete) =
+        (members.client(leader), json!({"request_delete_range": {"key": "a", "range_end": "\0"}}));
+    client.put("a", "1").await;
+    members.cluster.partition(&[behind]);
+    client.ok("kv/txn", json!({"success": [put("b"), delete, put("a")]})).await;
+    let expected = json!([{"key": "a", "value": "2", "create_revision": 3, "mod_revision": 3, "version": 1}]);
+    client.put("0", "").await;
+    for oldest in [3, 4] {
+        client.ok("kv/compaction", json!({"revision": oldest, "physical": true})).await;
+        members.outrun(leader).await;
+        members.cluster.heal();
+        members.settle().await;
+        for id in IDS {
+            let range = json!({"key": "a", "range_end": "\0"});
+            assert_eq!(members.client(id).ok("kv/range", range).await["kvs"], expected);
+        }
+    }
+    members.check_hashes();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_deepest_transaction_reaches_every_member_and_a_deeper_one_is_refused() {
+    let members = Members::start(3).await;
+    let nested = |levels| {
+        let innermost = json!({"success": [{"request_put": {"key": "a", "value": "deep"}}]});
+        (1..levels).fold(innermost, |inner, _| json!({"success": [{"request_txn": inner}]}))
+    };
+    let client = members.client(1);
+    assert_eq!(client.ask("kv/txn", nested(MAX_NESTING + 1)).await, Err(Error::TOO_MANY_OPERATIONS));
+    client.ok("kv/txn", nested(MAX_NESTING)).await;
+    for id in IDS {
+        assert_eq!(members.client(id).get("a").await, "deep");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_revision_survives_the_compaction_of_everything_and_a_power_cut() {
+    let members = Members::start(4).await;
+    let client = members.client(1);
+    client.put("a", "1").await;
+    client.ok("kv/deleterange", all()).await;
+    client.ok("kv/compaction", json!({"revision": 3, "physical": true})).await;
+    members.outrun(1).await;
+    IDS.into_iter().for_each(|id| members.cluster.crash(id));
+    futures::future::join_all(IDS.map(|id| members.restart(id))).await;
+    members.settle().await;
+    assert_eq!(client.ask("kv/range", json!({"key": "a", "revision": 2})).await, Err(Error::COMPACTED));
+    assert_eq!(client.put("a", "2").await, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_answer_is_lost_times_out_and_is_not_repeated() {
+    let mut unknown = 0;
+    for millis in 0..8 {
+        let members = Members::start(millis).await;
+        let [leader, follower, _] = members.roles().await;
+        let (client, put) = (members.client(follower), json!({"key": "a"}));
+        let crash = async {
+            sleep(Duration::from_millis(2 * millis)).await;
+            members.cluster.crash(leader);
+        };
+        let (answer, ()) = tokio::join!(client.ask("kv/put", put), crash);
+        client.settle().await;
+        let puts = number(&client.ok("kv/range", all()).await["kvs"][0]["version"]);
+        match answer {
+            Ok(_) => assert_eq!(puts, 1),
+            Err(error) if error == Error::TIMED_OUT => unknown += i32::from(puts <= 1),
+            Err(error) => assert_eq!((error, puts), (Error::NO_LEADER, 0)),
+        }
+        assert!(puts <= 1);
+    }
+    assert!(unknown > 0, "no crash has hit a write");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compaction_goes_in_steps_between_writes_and_gives_the_room_back() {
+    let members = Members::start(5).await;
+    let client = members.client(members.cluster.leader().await);
+    let status = async || client.ok("maintenance/status", json!({})).await;
+    let puts: Vec<_> = (0..100)
+        .map(|key| json!({"request_put": {"key": key.to_string(), "value": "x".repeat(100)}}))
+        .collect();
+    for _ in 0..12 {
+        client.ok("kv/txn", json!({"success": puts})).await;
+    }
+    let before = status().await;
+    let compacting = client.ok("kv/compaction", json!({"revision": 13, "physical": true}));
+    let writing = async { (client.put("a", "1").await, client.put("a", "2").await, status().await) };
+    let (_, (_, _, meanwhile)) = tokio::join!(compacting, writing);
+    let [before, meanwhile, after] = [before, meanwhile, status().await].map(|it| number(&it["dbSizeInUse"]));
+    assert!(after < meanwhile && after < before / 4, "{before} {meanwhile} {after}");
+    assert_eq!(client.ok("kv/range", all()).await["count"], 101);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_keeps_as_much_history_as_it_is_told() {
+    for (retention, oldest) in [(Retention::Time(Duration::from_secs(100)), 3), (Retention::Revisions(2), 2)]
+    {
+        let members =
+            Members::start_with(6, Settings { retention: Some(retention), ..Settings::default() }).await;
+        let client = members.client(1);
+        for pause in [0, 270, 40] {
+            client.put("a", "").await;
+            sleep(Duration::from_secs(pause)).await;
+        }
+        let read =
+            async |revision| client.ask("kv/range", json!({"key": "a", "revision": revision})).await.err();
+        assert_eq!((read(oldest - 1).await, read(oldest).await), (Some(Error::COMPACTED), None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn over_the_quota_deletions_and_renewals_pass_and_a_compaction_makes_room() {
+    let members = Members::start_with(7, Settings { quota_bytes: Some(10_000), ..Settings::default() }).await;
+    let client = members.client(members.roles().await[1]);
+    client.ok("lease/grant", json!({"ID": 1, "TTL": 60})).await;
+    client.put("a", &"x".repeat(20_000)).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(client.ask("kv/put", json!({"key": "b"})).await, Err(Error::NO_SPACE));
+    assert_eq!(client.ok("lease/keepalive", json!({"ID": 1})).await["TTL"], 60);
+    let deleted = revision(&client.ok("kv/deleterange", all()).await);
+    client.ok("kv/compaction", json!({"revision": deleted, "physical": true})).await;
+    sleep(Duration::from_secs(2)).await;
+    client.put("b", "1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_cut_off_serves_only_what_is_serializable() {
+    let members = Members::start(8).await;
+    let [leader, ..] = members.roles().await;
+    let client = members.client(leader);
+    client.put("a", "1").await;
+    members.cluster.partition(&[leader]);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.ask("kv/range", all()).await, Err(Error::TIMED_OUT));
+    assert_eq!(client.ask("kv/put", json!({"key": "a"})).await, Err(Error::NO_LEADER));
+    let stale = json!({"key": "a", "serializable": true});
+    assert_eq!(client.ok("kv/range", stale.clone()).await["count"], 1);
+    assert_eq!(client.ok("maintenance/status", json!({})).await["errors"], json!(["etcdserver: no leader"]));
+    assert_eq!(client.needing_a_leader().ask("kv/range", stale).await, Err(Error::NO_LEADER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_report_a_version_of_etcd_and_the_leader_hands_over() {
+    let members = Members::start(9).await;
+    let ([leader, heir, other], path) = (members.roles().await, "maintenance/transfer-leadership");
+    let listed = members.client(other).ok("cluster/member/list", json!({"linearizable": true})).await;
+    let names: Vec<_> = list(&listed["members"]).iter().map(|member| &member["name"]).collect();
+    assert_eq!(names, ["member-1", "member-2", "member-3"]);
+    assert_eq!(members.client(other).ask(path, json!({"targetID": heir})).await, Err(Error::NOT_LEADER));
+    assert_eq!(members.client(leader).ask(path, json!({"targetID": 9})).await, Err(Error::BAD_TRANSFEREE));
+    members.client(leader).ok(path, json!({"targetID": heir})).await;
+    let status = members.client(leader).ok("maintenance/status", json!({})).await;
+    assert_eq!((&status["version"], &status["leader"]), (&json!("3.5.30"), &json!(heir)));
+}

@@ -1,0 +1,29 @@
+//! The server on simulated machines and in real processes.
+//!
+//! # Layout
+//!
+//! - `plain`: the JSON in which these tests write messages. `client`: sends it, in gRPC or through the gateway.
+//! - `members`: a simulated cluster. `processes`: a real one.
+//! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
+//! - `keys`, `watches`, `leases`, `program`, `stored`: what a recording of etcd cannot show.
+#![allow(clippy::disallowed_methods)]
+// Real processes keep real time. In a simulation, tokio's clock is virtual.
+
+mod client;
+mod concurrent;
+mod differ;
+mod keys;
+mod leases;
+mod members;
+mod plain;
+mod processes;
+mod program;
+mod stored;
+mod watches;
+
+/// The seeds that `SEEDS=FIRST..END` names, or else `usual`.
+fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(seeds) = std::env::var("SEEDS") else { return usual };
+    let (first, end) = seeds.split_once("..").expect("SEEDS must be FIRST..END");
+    first.parse().unwrap()..end.parse().unwrap()
+}

@@ -1,0 +1,113 @@
+//! *Plain* messages: those of the gateway, with numbers as numbers, and bytes as text of one letter for each.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use prost::Message;
+use raft_meta::api::*;
+use serde_json::Value;
+
+/// How messages travel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Grpc,
+    Json,
+}
+
+type Encode = fn(Value) -> Vec<u8>;
+type Decode = fn(Bytes) -> Value;
+
+/// The types of the call that has this path in the gateway.
+fn types(path: &str) -> (Encode, Decode) {
+    fn of<Q: Message + Json, A: Message + Json + Default>() -> (Encode, Decode) {
+        let decode = |bytes: Bytes| {
+            let answer = A::decode(bytes.clone()).unwrap();
+            assert_eq!(answer.encoded_len(), bytes.len(), "a field is not known: {bytes:?}");
+            serde_json::from_str(&answer.to_json()).unwrap()
+        };
+        (|request| Q::from_json(request).unwrap().encode_to_vec(), decode)
+    }
+    match path {
+        "kv/range" => of::<RangeRequest, RangeResponse>(),
+        "kv/put" => of::<PutRequest, PutResponse>(),
+        "kv/deleterange" => of::<DeleteRangeRequest, DeleteRangeResponse>(),
+        "kv/txn" => of::<TxnRequest, TxnResponse>(),
+        "kv/compaction" => of::<CompactionRequest, HeaderOnly>(),
+        "watch" => of::<WatchRequest, WatchResponse>(),
+        "lease/grant" => of::<LeaseGrantRequest, LeaseResponse>(),
+        "lease/revoke" => of::<LeaseId, HeaderOnly>(),
+        "lease/keepalive" => of::<LeaseId, LeaseResponse>(),
+        "lease/timetolive" => of::<LeaseTimeToLiveRequest, LeaseTimeToLiveResponse>(),
+        "lease/leases" => of::<Empty, LeaseLeasesResponse>(),
+        "cluster/member/list" => of::<MemberListRequest, MemberListResponse>(),
+        "maintenance/status" => of::<Empty, StatusResponse>(),
+        "maintenance/alarm" => of::<AlarmRequest, AlarmResponse>(),
+        "maintenance/transfer-leadership" => of::<MoveLeaderRequest, Empty>(),
+        _ => panic!("{path} is no call"),
+    }
+}
+
+impl Form {
+    pub(crate) fn encode(self, path: &str, mut request: Value) -> Bytes {
+        visit(&mut request, "", &mut |name, value| {
+            if let Some(text) = value.as_str().filter(|_| has_bytes(name)) {
+                let bytes: Vec<u8> = text.chars().map(|letter| letter.try_into().unwrap()).collect();
+                *value = STANDARD.encode(bytes).into();
+            }
+        });
+        match self {
+            Self::Grpc => types(path).0(request).into(),
+            Self::Json => request.to_string().into(),
+        }
+    }
+
+    pub(crate) fn decode(self, path: &str, bytes: Bytes) -> Value {
+        let mut answer = match self {
+            Self::Grpc => types(path).1(bytes),
+            Self::Json => serde_json::from_slice(&bytes).unwrap(),
+        };
+        visit(&mut answer, "", &mut |name, value| match value.as_str() {
+            Some(text) if has_bytes(name) => {
+                *value =
+                    STANDARD.decode(text).unwrap().into_iter().map(char::from).collect::<String>().into();
+            }
+            Some(text) => *value = text.parse().map_or_else(|_| value.clone(), Value::Number),
+            None => assert!(!value.is_number(), "the gateway writes {name} as a string"),
+        });
+        answer
+    }
+}
+
+fn has_bytes(name: &str) -> bool {
+    matches!(name, "key" | "keys" | "range_end" | "value")
+}
+
+/// Calls `look` with each value and the name of its field, the inner ones first.
+pub(crate) fn visit(value: &mut Value, name: &str, look: &mut dyn FnMut(&str, &mut Value)) {
+    match value {
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, inner)| visit(inner, name, look)),
+        Value::Array(items) => items.iter_mut().for_each(|inner| visit(inner, name, look)),
+        _ => {}
+    }
+    look(name, value);
+}
+
+/// A number that is left out is 0.
+pub(crate) fn number(value: &Value) -> i64 {
+    value.as_i64().unwrap_or(0)
+}
+
+/// A list that is left out is empty.
+pub(crate) fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The revision in the header of an answer.
+pub(crate) fn revision(answer: &Value) -> i64 {
+    number(&answer["header"]["revision"])
+}
+
+/// The revision of an event.
+pub(crate) fn written(event: &Value) -> i64 {
+    number(&event["kv"]["mod_revision"])
+}

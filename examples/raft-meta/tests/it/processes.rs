@@ -1,0 +1,87 @@
+//! `Processes`: real members, or a real etcd. Both take the same flags.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use openraft_test_support::http::request;
+use openraft_test_support::nodes::NodeProcesses;
+use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::eventually;
+
+use crate::client::Client;
+use crate::plain::Form;
+
+pub(crate) const RAFT_META: &str = env!("CARGO_BIN_EXE_raft-meta");
+
+pub(crate) struct Processes {
+    program: PathBuf,
+    pub(crate) nodes: NodeProcesses,
+    /// For clients and for peers, of each member from 0 on.
+    pub(crate) addresses: Vec<[String; 2]>,
+}
+
+/// Runs `story` on the real clock.
+pub(crate) fn in_real_time<T>(story: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(story)
+}
+
+impl Processes {
+    /// Nothing runs yet.
+    pub(crate) fn new(program: impl AsRef<Path>, count: u64) -> Self {
+        let addresses =
+            addresses(2 * count).chunks(2).map(|two| [two[0].1.clone(), two[1].1.clone()]).collect();
+        Self { program: program.as_ref().to_owned(), nodes: NodeProcesses::default(), addresses }
+    }
+
+    /// Starts all members, and waits until they are healthy.
+    pub(crate) fn start(program: impl AsRef<Path>, count: u64, flags: &[&str]) -> Self {
+        let mut processes = Self::new(program, count);
+        (0..count as usize).for_each(|member| processes.launch(member, flags));
+        (0..count as usize).for_each(|member| processes.wait_for(member));
+        processes
+    }
+
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env_clear().current_dir(self.nodes.dir());
+        command
+    }
+
+    /// A later flag comes before an earlier one.
+    pub(crate) fn launch(&mut self, member: usize, flags: &[&str]) {
+        let all =
+            self.addresses.iter().enumerate().map(|(member, [_, peer])| format!("m{member}=http://{peer}"));
+        let ([client, peer], mut command) = (&self.addresses[member], self.command());
+        command.args([
+            format!("--name=m{member}"),
+            format!("--listen-client-urls=http://{client}"),
+            format!("--advertise-client-urls=http://{client}"),
+            format!("--listen-peer-urls=http://{peer}"),
+            format!("--initial-advertise-peer-urls=http://{peer}"),
+            format!("--initial-cluster={}", all.collect::<Vec<_>>().join(",")),
+        ]);
+        self.nodes.start(member, command.args(flags));
+    }
+
+    pub(crate) fn wait_for(&self, member: usize) {
+        let health = || request(&self.addresses[member][0], "GET", "/health", b"").ok();
+        eventually("health", || health().filter(|answer| answer.status == 200));
+    }
+
+    pub(crate) fn client(&self, member: usize, form: Form) -> Client {
+        Client::at(&self.addresses[member][0], form)
+    }
+
+    /// Runs one of the program's commands.
+    pub(crate) fn run(&self, line: &str) -> Output {
+        let peers: Vec<_> = self.addresses.iter().map(|[_, peer]| peer.as_str()).collect();
+        self.command().env("RAFT_META_ENDPOINTS", peers.join(",")).args(line.split(' ')).output().unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}

@@ -1,0 +1,5 @@
+//! Requests of raft-meta in gRPC.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| openraft_fuzz::check("meta_protobuf", input));
