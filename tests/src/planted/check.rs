@@ -70,6 +70,9 @@ const HTTP: &str = "openraft-network-http";
 /// The simulation of whole nodes.
 const NODES: &str = "openraft-node-simulation";
 
+/// The server that speaks etcd's API.
+const META: &str = "raft-meta";
+
 /// The checks, the fastest first; those of the adapters and of whole nodes last.
 pub const CHECKS: &[Check] = &[
     Check {
@@ -245,6 +248,17 @@ pub const CHECKS: &[Check] = &[
         limit: Duration::from_secs(1_200),
         searches: false,
     },
+    Check {
+        name: "meta",
+        what: "`raft-meta` on virtual time: seeds of concurrent clients, then its other simulated tests",
+        runs: &["examples/raft-meta/"],
+        programs: &[
+            test(META, "it", &["simulated_clients"]),
+            test(META, "it", &["watches::", "leases::", "keys::", "differ::", "--skip", "a_process"]),
+        ],
+        limit: Duration::from_secs(600),
+        searches: false,
+    },
 ];
 
 const fn unit(package: &'static str, arguments: &'static [&'static str]) -> Program {
@@ -317,7 +331,7 @@ pub struct Executable {
 /// Packages that are named together whenever one of them is built, so that cargo builds what they have in
 /// common with the same features, once.
 const BUILT_TOGETHER: &[&[&str]] =
-    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP], &[NODES]];
+    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP], &[NODES], &[META]];
 
 /// Cargo builds a package's binaries, with the same features, whenever it builds one of its integration
 /// tests. This test is built to get the binaries.

@@ -26,6 +26,7 @@ const CRATES: &[(&str, &str)] = &[
     ("storage-sled/", "openraft_adapters::engine"),
     ("network-http/", "openraft_engine"),
     ("node/", "openraft_engine"),
+    ("examples/raft-meta/", "openraft_node::engine"),
 ];
 
 /// Sources in which defects have their twins.
