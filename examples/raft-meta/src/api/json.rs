@@ -169,7 +169,7 @@ macro_rules! numbers {
             fn from_json(value: Value) -> Result<Self, String> {
                 let number = match value {
                     Value::String(digits) => digits.parse().ok(),
-                    Value::Number(number) => number.as_i128().and_then(|number| number.try_into().ok()),
+                    Value::Number(number) => whole(&number).and_then(|number| number.try_into().ok()),
                     _ => None,
                 };
                 number.ok_or_else(|| format!("a whole number from {} to {} is expected", Self::MIN, Self::MAX))
@@ -179,6 +179,12 @@ macro_rules! numbers {
 }
 
 numbers!(i64, u64);
+
+/// Some languages write 30 as `30.0`. From 2^53 on, such a number may have been rounded.
+fn whole(number: &serde_json::Number) -> Option<i128> {
+    let exact = || number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 2_f64.powi(53));
+    number.as_i128().or_else(|| exact().map(|float| float as i128))
+}
 
 impl Json for bool {
     fn write_json(&self, out: &mut String) {
@@ -213,12 +219,7 @@ impl Json for Bytes {
         let text = String::from_json(value)?.replace(['\r', '\n'], "");
         let digits = text.trim_end_matches('=');
         let bytes = STANDARD_NO_PAD.decode(digits).or_else(|_| URL_SAFE_NO_PAD.decode(digits));
-        // Without its padding, base64 cannot be told from a word that somebody forgot to encode.
-        bytes
-            .ok()
-            .filter(|_| text.len() % 4 == 0)
-            .map(Self::from)
-            .ok_or_else(|| "base64 is expected".to_owned())
+        bytes.map(Self::from).map_err(|_| "base64 is expected".to_owned())
     }
 }
 

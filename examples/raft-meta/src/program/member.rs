@@ -2,21 +2,27 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{join, join_all};
+use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::serve::{Stop, cannot_listen, make_room_for_connections, start_failure};
-use openraft_node::storage_sled::owner_of;
-use openraft_node::{Fatal, Node, ReadyError};
+use openraft_ctl::status::node_status;
+use openraft_node::adapters::IdentityStore;
+use openraft_node::storage_sled::{SledStore, owner_of};
+use openraft_node::{Fatal, Node, NodeStatus, NodeTypes, ReadyError};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use super::options::Arrival;
 use super::{Options, member_id};
 use crate::server::{Server, Shared, serve};
 use crate::store::Store;
 
 /// How many of the process's connections are for peers and operators, unless it may have only few.
 const PEER_CONNECTIONS: usize = 256;
+const TWIN_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(options: Options) -> Result<(), Failure> {
     let mut stop = if options.stops_with_stdin { Stop::listen()?.with_stdin() } else { Stop::listen()? };
@@ -53,16 +59,19 @@ pub(super) async fn run(options: Options) -> Result<(), Failure> {
         let serving = tokio::spawn(join(join_all(ports), server.run()));
         let result = tokio::select! {
             biased;
-            () = stop.wanted() => Ok(()),
-            failure = failure_of(&node) => Err(failure),
+            () = stop.wanted() => Some(Ok(())),
+            failure = failure_of(&node) => Some(Err(failure)),
+            () = until_back(&node, &shared) => None,
         };
         shared.close();
         drop(serving.await);
         match (result, node.shutdown().await) {
             // The next start moves the old files aside, and joins.
-            (Err(_), Err(Fatal::Replaced)) => {}
-            (Ok(()), Err(Fatal::Replaced)) => return Ok(()),
-            (result, ended) => return result.and(ended.map_err(|fatal| Failure::error(fatal.to_string()))),
+            (Some(Err(_)), Err(Fatal::Replaced)) | (None, _) => {}
+            (Some(Ok(())), Err(Fatal::Replaced)) => return Ok(()),
+            (Some(result), ended) => {
+                return result.and(ended.map_err(|fatal| Failure::error(fatal.to_string())));
+            }
         }
     }
 }
@@ -95,16 +104,60 @@ async fn start(
         config.election_timeout_max_ms = 2 * config.election_timeout_min_ms;
     });
     let others = options.others.iter().map(|(name, address)| (member_id(name, &options.token), address));
-    let builder = match options.joins {
-        true if options.others.is_empty() => {
-            return Err(Failure::Usage(
-                "to join an existing cluster, --initial-cluster must name a member of it".to_owned(),
-            ));
+    let builder = match &options.arrival {
+        Ok(Arrival::Joins) => {
+            builder.join(others.map(|(_, address)| address)).advertise(&options.peer_address)
         }
-        true => builder.join(others.map(|(_, address)| address)).advertise(&options.peer_address),
-        false => builder.cluster(others.chain([(id, &options.peer_address)])),
+        Ok(Arrival::Forms) => builder.cluster(others.chain([(id, &options.peer_address)])),
+        Err(_) if is_in_a_cluster(&options.data) => builder.cluster([(id, &options.peer_address)]),
+        Err(wrong) => return Err(Failure::Usage(wrong.clone())),
     };
-    builder.start().await.map_err(start_failure)
+    let node = builder.start().await.map_err(start_failure)?;
+    match twin_of(&node.status(), options).await {
+        None => Ok(node),
+        Some(twin) => {
+            drop(node.shutdown().await);
+            Err(Failure::error(format!(
+                "this member is alone in its cluster, and {twin} of --initial-cluster is in another one: both would take writes. \
+                 Restore or recover on one machine only. Stop the others, move their directories aside, and start them with \
+                 --initial-cluster-state existing"
+            )))
+        }
+    }
+}
+
+fn is_in_a_cluster(data: &Path) -> bool {
+    SledStore::<NodeTypes<Store>>::open_read_only(data)
+        .is_ok_and(|store| store.identity().cluster_id.is_some())
+}
+
+/// etcd's backup is restored on every member. Here that makes one cluster of each. Each member answers before it asks, so of
+/// two such members at least one notices the other.
+async fn twin_of<'a>(own: &NodeStatus, options: &'a Options) -> Option<&'a str> {
+    if own.members.len() != 1 || own.cluster_id.is_none() || options.others.is_empty() {
+        return None;
+    }
+    let client = &Client::new(
+        options.others.iter().map(|(_, address)| address.clone()).collect(),
+        TWIN_ANSWERS_WITHIN,
+    );
+    let asked = options.others.iter().map(async |(name, address)| {
+        let other = node_status(client, address).await.1.ok()?;
+        (other.cluster_id.is_some() && other.cluster_id != own.cluster_id).then_some(name.as_str())
+    });
+    join_all(asked).await.into_iter().flatten().next()
+}
+
+/// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.
+async fn until_back(node: &Node<Store>, shared: &Shared) {
+    let mut metrics = node.raft().metrics();
+    if metrics.wait_for(|metrics| metrics.removed).await.is_ok() {
+        tracing::warn!("this member was removed from its cluster, and serves no clients");
+        shared.close();
+    }
+    if metrics.wait_for(|metrics| !metrics.removed).await.is_err() {
+        std::future::pending().await
+    }
 }
 
 /// Returns only after a fatal error. A member that was removed keeps running, because it may be told to come back.

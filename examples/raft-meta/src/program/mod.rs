@@ -39,7 +39,11 @@ const PROGRAM: Program = Program {
     },
     start: |node| {
         let (data, address) = (node.data.display(), &node.address);
-        format!("Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n")
+        format!(
+            "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n\
+             and the others on empty directories, with --initial-cluster-state existing.\n\
+             Revisions have gone back: restart every client that watches or keeps a cache.\n"
+        )
     },
 };
 

@@ -20,12 +20,20 @@ pub(crate) struct Options {
     pub(super) peer_address: String,
     /// The names and addresses of the other members.
     pub(super) others: Vec<(String, String)>,
-    pub(super) joins: bool,
+    /// What is wrong with these flags matters only for an empty directory.
+    pub(super) arrival: Result<Arrival, String>,
     pub(super) token: String,
     pub(super) heartbeat_ms: Option<u64>,
     pub(super) election_ms: Option<u64>,
     pub(super) log_level: &'static str,
     pub(super) stops_with_stdin: bool,
+}
+
+/// How a member with an empty directory gets into its cluster.
+#[derive(Debug)]
+pub(super) enum Arrival {
+    Forms,
+    Joins,
 }
 
 /// The node id of the member `name` in a cluster with this token. It is exact also as a number of JavaScript.
@@ -50,12 +58,10 @@ impl Options {
             ports.chain(further("listen-metrics-urls")?.into_iter().map(|address| (address, Offer::Probes)));
 
         let mut others = flags.parse("initial-cluster", members)?;
-        let listed = others.as_mut().map(|list| match list.iter().position(|(listed, _)| listed == name) {
-            Some(at) => Ok(list.remove(at).1),
-            None => Err(format!("--initial-cluster does not have this member, whose --name is {name:?}")),
-        });
-        let (listed, advertised) =
-            (listed.transpose()?, flags.parse("initial-advertise-peer-urls", address)?);
+        let listed = others
+            .as_mut()
+            .and_then(|list| Some(list.remove(list.iter().position(|(listed, _)| listed == name)?).1));
+        let advertised = flags.parse("initial-advertise-peer-urls", address)?;
         if let Some((listed, advertised)) =
             listed.as_ref().zip(advertised.as_ref()).filter(|(one, other)| one != other)
         {
@@ -69,6 +75,14 @@ impl Options {
             == Some("existing");
         let level = flags
             .parse("log-level", |text| one_of(text, &["debug", "info", "warn", "error", "panic", "fatal"]))?;
+        let arrival = match (&others, &listed) {
+            (Some(_), None) => {
+                Err(format!("--initial-cluster does not have this member, whose --name is {name:?}"))
+            }
+            _ if !joins => Ok(Arrival::Forms),
+            (Some(others), _) if !others.is_empty() => Ok(Arrival::Joins),
+            _ => Err("to join an existing cluster, --initial-cluster must name a member of it".to_owned()),
+        };
         Ok(Self {
             settings: settings(flags, name, &client_urls)?,
             data: flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned).into(),
@@ -76,7 +90,7 @@ impl Options {
             peer_address: listed.or(advertised).unwrap_or_else(|| listen_peers.clone()),
             listen_peers,
             others: others.unwrap_or_default(),
-            joins,
+            arrival,
             token: flags.text("initial-cluster-token").unwrap_or("etcd-cluster").to_owned(),
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
@@ -225,7 +239,6 @@ mod tests {
             ("--listen-client-urls https://a:1", "no TLS"),
             ("--listen-peer-urls http://a:1,http://b:1", "one URL"),
             ("--listen-client-urls a:1", "--listen-client-urls is \"a:1\""),
-            ("--initial-cluster a=http://a:1", "does not have this member"),
             ("--initial-cluster default=http://a:1 --initial-advertise-peer-urls http://b:1", "says b:1"),
             ("--auto-compaction-mode revision --auto-compaction-retention 5m", "whole number"),
             ("--max-request-bytes 99999999", "15728640"),

@@ -77,10 +77,15 @@ impl Server {
         })
     }
 
-    /// The alarms that clients have raised, and one if the library has found this member's state to differ from the leader's.
+    /// The alarms that clients have raised, and this member's own: while its quota is used up, and if its state differs from
+    /// the leader's.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
-        let differs = self.node.raft().metrics().borrow().state_hash_mismatch.is_some();
-        let own = differs.then(|| AlarmMember { member_id: self.id(), alarm: AlarmType::Corrupt.into() });
+        let is_full = self.shared.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota);
+        let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];
+        let own = own
+            .into_iter()
+            .filter(|(holds, _)| *holds)
+            .map(|(_, kind)| AlarmMember { member_id: self.id(), alarm: kind.into() });
         head.alarms.iter().cloned().chain(own).collect()
     }
 

@@ -12,10 +12,10 @@ use openraft_node::axum::response::Response;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, StreamingService, UnaryService};
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::Server;
-use super::methods::{Answer, Encoded, Method, needs_leader, reason_of};
+use super::methods::{Answer, Encoded, Method, needs_leader, reason_of, too_large};
 use crate::api::Error;
 
 /// The flag and the length before each message.
@@ -66,10 +66,12 @@ impl StreamingService<Bytes> for Call {
     type Future = Ready<Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let requests = request
-            .into_inner()
-            .map_ok(Encoded::Protobuf)
-            .map_err(|status| Error::new(status.code(), status.message()));
+        let most_bytes = self.server.shared.settings.max_message_bytes();
+        let requests =
+            request.into_inner().map_ok(Encoded::Protobuf).map_err(move |status| match status.code() {
+                Code::OutOfRange => too_large(None, most_bytes),
+                code => Error::new(code, status.message()),
+            });
         let answers = self.method.call(self.server.clone(), self.needs_leader, requests.boxed());
         ready(
             answers

@@ -34,6 +34,7 @@ impl Server {
 
     async fn operate(&self, request: RequestOp) -> Result<ResponseOp, Error> {
         check(&request, self.shared.settings.max_txn_ops)?;
+        self.check_state()?;
         if request.has(|op| !matches!(op, Op::Range(_))) {
             self.check_size(&request)?;
             return Ok(self.write(Action::Keys(request)).await?.response);

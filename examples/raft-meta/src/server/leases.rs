@@ -120,7 +120,14 @@ impl Server {
     async fn write_renewal(&self, ids: Vec<i64>) -> Result<Outcome, Error> {
         let end = self.shared.env.now() + PATIENCE;
         loop {
-            match self.write_at_once(Action::Renew(Renewal { ids: ids.clone() })).await {
+            let leaders = self.shared.state().leaders;
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.write_at_once(Action::Renew(Renewal { ids: ids.clone() })) => outcome,
+                // The old leader may hang for longer than the new one waits before it ends leases.
+                () = self.shared.until(|state| state.leaders != leaders) => Err(Error::TIMED_OUT.because("the leader has changed")),
+            };
+            match outcome {
                 Err(_) if self.shared.env.now() < end => self.shared.env.sleep(PATIENCE / 100).await,
                 outcome => return outcome,
             }

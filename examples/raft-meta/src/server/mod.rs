@@ -127,7 +127,7 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        Ok(self.node.read_with(consistency, look).await?)
+        Ok(self.node.read_with(consistency, |view| view.guarded(look)).await?)
     }
 
     /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member
@@ -139,9 +139,18 @@ impl Server {
 
     /// Fails if this member can learn of no further write.
     async fn check_follows(&self) -> Result<(), Error> {
+        self.check_state()?;
         match self.node.raft_node().why_no_member() {
             Some(reason) => Err(Error::STOPPED.because(reason)),
             None => self.read(Consistency::Stale, |_| Ok(())).await,
+        }
+    }
+
+    /// A member whose state has differed from the leader's answers nothing from it.
+    fn check_state(&self) -> Result<(), Error> {
+        match self.node.raft().metrics().borrow().state_hash_mismatch {
+            Some(_) => Err(Error::CORRUPT.because("the state of this member differs from the leader's")),
+            None => Ok(()),
         }
     }
 

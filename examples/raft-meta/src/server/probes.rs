@@ -22,7 +22,9 @@ pub(super) fn routes() -> Router<Server> {
         .route("/version", get(([(CONTENT_TYPE, JSON)], version)))
         .route("/health", get(health))
         .route("/livez", get("ok\n"))
+        .route("/livez/serializable_read", get("ok\n"))
         .route("/readyz", get(readiness))
+        .route("/readyz/linearizable_read", get(readiness))
         .route("/metrics", get(metrics))
 }
 

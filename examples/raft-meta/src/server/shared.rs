@@ -51,6 +51,8 @@ pub(super) struct State {
     pub(super) deadlines: Deadlines,
     /// Whether this process has written its name, and so has all that was committed before its start.
     pub(super) is_announced: bool,
+    /// How often it has learned of a leader.
+    pub(super) leaders: u64,
 }
 
 /// The place for the answer to one command.
@@ -86,6 +88,7 @@ impl Shared {
                 head: Head::first(),
                 deadlines: Deadlines::new(env.now()),
                 is_announced: false,
+                leaders: 0,
             }),
             changed: Notify::new(),
             hub: Mutex::new(Hub::new(settings.ring_bytes)),
@@ -167,7 +170,10 @@ impl Shared {
     }
 
     pub(super) fn note_leader(&self, is_known: bool) {
-        self.change(|state| state.deadlines.note_leader(is_known, self.env.now()));
+        self.change(|state| {
+            state.deadlines.note_leader(is_known, self.env.now());
+            state.leaders += u64::from(is_known);
+        });
     }
 }
 

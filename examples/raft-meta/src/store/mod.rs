@@ -7,7 +7,7 @@
 //!
 //! - this file: [`Store`], which is the [`DiskApp`], and what it tells its [`Observer`].
 //! - `command`: what the log holds.
-//! - `rows`: the tables, and the checksum of each row.
+//! - `rows`: the tables, and the checksum of each row. `panics`: damage that redb does not report.
 //! - `keyspace`: versions of keys, and ranges. `plan`: which operations a transaction carries out, and whether it may.
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
 //! - `view`: reads. `history`: the events for a watcher.
@@ -16,6 +16,7 @@
 mod command;
 mod history;
 mod keyspace;
+mod panics;
 mod plan;
 mod rows;
 mod snapshot;
@@ -33,6 +34,7 @@ use redb::{Database, Durability, ReadableDatabase, ReadableTable};
 
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub use self::history::{Page, Selection};
+use self::panics::panic_is_damage;
 pub use self::rows::{Head, Lease};
 use self::rows::{RECORDS, failed};
 #[cfg(feature = "fuzzing")]
@@ -135,6 +137,14 @@ impl Store {
         cache_bytes: usize,
         observer: Option<Arc<dyn Observer>>,
     ) -> Result<Self, StateError> {
+        panic_is_damage(|| Self::open_file(opening, cache_bytes, observer))
+    }
+
+    fn open_file(
+        opening: &Opening,
+        cache_bytes: usize,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> Result<Self, StateError> {
         let path = opening.directory.join("meta.redb");
         let database = Database::builder().set_cache_size(cache_bytes).create(&path).map_err(failed)?;
         let store = Self {
@@ -183,39 +193,47 @@ impl DiskApp for Store {
     type View = View;
 
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
-        self.change(|writer| {
-            let records = batch.run(|log_id, command| writer.execute(log_id.index, command))?;
-            records.iter().try_for_each(|(key, value)| writer.set_record(key, value.as_deref()))
+        self.guarded(|| {
+            self.change(|writer| {
+                let records = batch.run(|log_id, command| writer.execute(log_id.index, command))?;
+                records.iter().try_for_each(|(key, value)| writer.set_record(key, value.as_deref()))
+            })
         })
     }
 
     fn sync(&self) -> Result<(), StateError> {
-        let mut transaction = self.database.begin_write().map_err(failed)?;
-        // Otherwise the start after a crash reads the whole file.
-        transaction.set_quick_repair(true);
-        transaction.commit().map_err(failed)
+        self.guarded(|| {
+            let mut transaction = self.database.begin_write().map_err(failed)?;
+            // Otherwise the start after a crash reads the whole file.
+            transaction.set_quick_repair(true);
+            transaction.commit().map_err(failed)
+        })
     }
 
     fn view(&self) -> Result<View, StateError> {
         let publishing = self.publishing.read();
         let transaction = self.database.begin_read().map_err(failed)?;
         drop(publishing);
-        View::open(transaction, self.file.clone())
+        panic_is_damage(|| View::open(transaction, self.file.clone()))
     }
 
     fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
-        let records = view.table(RECORDS)?;
-        let rows = records.iter().map_err(failed)?;
-        rows.map(|row| row.map(|(key, value)| (key.value().to_vec(), value.value().to_vec())).map_err(failed))
+        panic_is_damage(|| {
+            let records = view.table(RECORDS)?;
+            let rows = records.iter().map_err(failed)?;
+            rows.map(|row| {
+                row.map(|(key, value)| (key.value().to_vec(), value.value().to_vec())).map_err(failed)
+            })
             .collect()
+        })
     }
 
     fn query(view: &View, query: RequestOp) -> Result<Self::Answer, StateError> {
-        divide(view.answer(&query))
+        view.guarded(|view| divide(view.answer(&query)))
     }
 
     fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
-        snapshot::write(view, out)
+        panic_is_damage(|| snapshot::write(view, out))
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {

@@ -152,11 +152,13 @@ async fn over_the_quota_deletions_and_renewals_pass_and_a_compaction_makes_room(
     client.put("a", &"x".repeat(20_000)).await;
     sleep(Duration::from_secs(2)).await;
     assert_eq!(client.ask("kv/put", json!({"key": "b"})).await, Err(Error::NO_SPACE));
+    assert_eq!(client.ok("maintenance/alarm", json!({})).await["alarms"][0]["alarm"], "NOSPACE");
     assert_eq!(client.ok("lease/keepalive", json!({"ID": 1})).await["TTL"], 60);
     let deleted = revision(&client.ok("kv/deleterange", all()).await);
     client.ok("kv/compaction", json!({"revision": deleted, "physical": true})).await;
     sleep(Duration::from_secs(2)).await;
     client.put("b", "1").await;
+    assert!(client.ok("maintenance/alarm", json!({})).await["alarms"].is_null());
 }
 
 #[tokio::test(start_paused = true)]

@@ -129,3 +129,16 @@ async fn the_renewals_of_many_leases_share_a_few_entries_and_are_answered_in_ord
     seconds(1).await;
     assert!(index().await - before <= 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_does_not_wait_for_a_leader_that_hangs() {
+    let members = Members::start(7).await;
+    let [leader, follower, _] = members.roles().await;
+    let client = members.client(follower);
+    hold(&client, 2).await;
+    members.cluster.machine(leader).program().unwrap().pause();
+    for _ in 0..10 {
+        assert_eq!(renew(&client).await, 2);
+        seconds(1).await;
+    }
+}

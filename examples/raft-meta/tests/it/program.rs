@@ -41,6 +41,8 @@ async fn one_port_serves_probes_and_refuses_the_rest_in_words() {
             answer.text()
         );
     }
+    let loose = request(address, "POST", "/v3/kv/range", br#"{"key": "YQ", "limit": 30.0}"#);
+    assert_eq!(loose.unwrap().status, 200);
     let of_a_page = request_with(address, "POST", "/v3/kv/put", &["origin: http://a"], br#"{"key":"YQ=="}"#);
     assert_eq!(of_a_page.unwrap().status, 403);
     for (path, code) in [("/etcdserverpb.KV/RangeStream", 12), ("/etcdserverpb.KV/Put", 13)] {
@@ -64,9 +66,15 @@ async fn one_port_serves_probes_and_refuses_the_rest_in_words() {
 fn a_directory_of_etcd_and_a_flag_for_tls_are_refused_and_nothing_is_written() {
     let processes = Processes::new(RAFT_META, 1);
     std::fs::create_dir_all(processes.nodes.dir().join("default.etcd/member/wal")).unwrap();
-    for (line, code, words) in
-        [("--name default", 1, "is a directory of etcd"), ("--cert-file c", 2, "--cert-file is refused")]
-    {
+    for (line, code, words) in [
+        ("--name default", 1, "is a directory of etcd"),
+        (
+            "--name b --listen-client-urls http://127.0.0.1:0 --initial-cluster a=http://a:1",
+            2,
+            "does not have this member",
+        ),
+        ("--cert-file c", 2, "--cert-file is refused"),
+    ] {
         let output = processes.run(line);
         assert!(
             output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(words),
@@ -74,6 +82,23 @@ fn a_directory_of_etcd_and_a_flag_for_tls_are_refused_and_nothing_is_written() {
         );
     }
     assert_eq!(std::fs::read_dir(processes.nodes.dir().join("default.etcd")).unwrap().count(), 1);
+}
+
+/// Calls `harm` with the database of member 1, and each place of `a-value-to-find` in it.
+fn damage(processes: &Processes, harm: fn(&mut [u8], usize)) {
+    let states = std::fs::read_dir(processes.nodes.dir().join("m1.etcd/app-states/0")).unwrap();
+    let file =
+        states.map(|entry| entry.unwrap().path().join("meta.redb")).find(|path| path.exists()).unwrap();
+    let mut bytes = std::fs::read(&file).unwrap();
+    let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"a-value-to-find")).collect();
+    found.into_iter().for_each(|at| harm(&mut bytes, at));
+    std::fs::write(&file, bytes).unwrap();
+}
+
+fn wait_for_repair(processes: &Processes) {
+    let read = || request(&processes.addresses[1][0], "POST", "/v3/kv/range", br#"{"key":"YQ=="}"#).ok();
+    let repaired = eventually("the repair", || read().filter(|answer| answer.status == 200));
+    assert_eq!(repaired.json()["kvs"][0]["value"], "YS12YWx1ZS10by1maW5k");
 }
 
 #[tokio::test]
@@ -102,24 +127,65 @@ async fn a_member_is_stopped_replaced_repaired_and_at_last_recovered_alone() {
     assert_eq!(list(&listed["members"]).iter().filter(|member| member["name"] == "m2").count(), 1);
 
     processes.nodes.stop(1, "TERM");
-    let states = std::fs::read_dir(processes.nodes.dir().join("m1.etcd/app-states/0")).unwrap();
-    let file =
-        states.map(|entry| entry.unwrap().path().join("meta.redb")).find(|path| path.exists()).unwrap();
-    let mut bytes = std::fs::read(&file).unwrap();
-    let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"a-value-to-find")).collect();
-    found.into_iter().for_each(|at| bytes[at] ^= 1);
-    std::fs::write(&file, bytes).unwrap();
+    damage(&processes, |bytes, at| bytes[at] ^= 1);
     assert!(
         String::from_utf8_lossy(&processes.run("doctor m1.etcd").stdout).contains("the state is damaged")
     );
     processes.launch(1, &[]);
-    let read = || request(&processes.addresses[1][0], "POST", "/v3/kv/range", br#"{"key":"YQ=="}"#).ok();
-    let repaired = eventually("the repair", || read().filter(|answer| answer.status == 200));
-    assert_eq!(repaired.json()["kvs"][0]["value"], "YS12YWx1ZS10by1maW5k");
+    wait_for_repair(&processes);
 
     processes.nodes.kill(&[0, 1, 2]);
     processes.ok("recover --new-cluster m0.etcd");
     processes.launch(0, &[]);
     processes.wait_for(0);
     assert_eq!(clients[0].get("a").await, "a-value-to-find");
+}
+
+#[tokio::test]
+async fn a_removed_member_closes_its_port_for_clients() {
+    let processes = Processes::start(RAFT_META, 3, &[]);
+    let removal = format!("member remove {}", member_id("m2", "etcd-cluster"));
+    eventually("the removal", || processes.run(&removal).status.success().then_some(()));
+    eventually("a closed port", || TcpStream::connect(&processes.addresses[2][0]).err());
+    assert_eq!(
+        request(&processes.addresses[2][1], "GET", "/node/v1/status", b"").unwrap().json()["role"],
+        "removed"
+    );
+}
+
+#[tokio::test]
+async fn of_two_members_that_are_restored_from_one_backup_only_one_serves() {
+    let mut processes = Processes::new(RAFT_META, 2);
+    let alone = format!("--initial-cluster=m0=http://{}", processes.addresses[0][1]);
+    processes.launch(0, &[&alone]);
+    processes.wait_for(0);
+    processes.ok("backup saved");
+    processes.nodes.stop(0, "TERM");
+    // A directory that is in use needs none of the flags by which a member gets into its cluster.
+    processes.launch(0, &[&alone, "--initial-cluster-state=existing"]);
+    processes.wait_for(0);
+    processes.nodes.stop(0, "TERM");
+    for member in 0..2 {
+        processes.ok(&format!(
+            "restore saved --data r{member} --id 1 --address {}",
+            processes.addresses[member][1]
+        ));
+    }
+    processes.launch(0, &["--data-dir=r0"]);
+    processes.wait_for(0);
+    processes.launch(1, &["--data-dir=r1"]);
+    assert_eq!(processes.nodes.wait_for_end(1).code(), Some(1));
+    assert!(processes.nodes.log(1).contains("m0 of --initial-cluster is in another one"));
+}
+
+#[tokio::test]
+async fn a_page_of_zeros_is_repaired_from_the_others() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    let (client, value) = (processes.client(0, Form::Grpc), "a-value-to-find");
+    while client.ask("kv/put", json!({"key": "a", "value": value})).await.is_err() {}
+    assert_eq!(processes.client(1, Form::Grpc).get("a").await, value);
+    processes.nodes.stop(1, "TERM");
+    damage(&processes, |bytes, at| bytes[at / 4_096 * 4_096..][..4_096].fill(0));
+    processes.launch(1, &[]);
+    wait_for_repair(&processes);
 }
