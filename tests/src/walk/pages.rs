@@ -27,7 +27,7 @@ pub const NOT_WALKED: [(&str, &str); 6] = [
     ("docs/groups.md", "its one block is a fragment; `tests/nodes` runs such clusters"),
     ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
-    ("docs/storage-sled.md", "its blocks show a change of modes, and the content of a file"),
+    ("docs/storage-sled.md", "its block shows a change of modes"),
     ("docs/internals/storage-sled.md", "its block is a recorded trace of system calls"),
     ("engine/docs/example.md", "its block is compiled and run as the engine's documentation"),
 ];
