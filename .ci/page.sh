@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The page of a node in a real browser: it shows the cluster, and follows when the leader is killed. A name that looks like HTML
-# stays text.
+# The page of a node in a real browser: it asks for the token, gives the verdict, and follows when nodes are killed. A name that
+# looks like HTML stays text.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,8 +13,10 @@ trap 'kill -9 "${started[@]}" 2>/dev/null || true; wait 2>/dev/null || true; rm 
 
 node() { echo "127.0.0.1:$((base + $1))"; }
 nodes="$(node 1),$(node 2),$(node 3)"
+export RAFT_KV_TOKEN_FILE=$dir/token
+openssl rand -hex 16 >"$dir/token"
 for id in 1 2 3; do
-    "$program" serve --id $id --data "$dir/$id" --listen "$(node $id)" --name '<i id="html">kv</i>' \
+    "$program" serve --id $id --data "$dir/$id" --listen "$(node $id)" --name '<i id="html">kv</i>' --token-file "$dir/token" \
         --cluster "1=$(node 1),2=$(node 2),3=$(node 3)" 2>"$dir/$id.log" &
     started+=($!)
 done
@@ -49,17 +51,34 @@ opened=$(ask /session "{\"capabilities\": {\"alwaysMatch\": {\"browserName\": \"
     \"--disable-background-networking\", \"--disable-component-update\", \"--disable-sync\"$sandbox]}}}}")
 session=$(sed -n 's/.*"sessionId":"\([0-9a-f]*\)".*/\1/p' <<<"$opened")
 [ -n "$session" ] || { echo "page: no browser: $opened"; exit 1; }
-ask "/session/$session/url" "{\"url\": \"http://$(node 1)/node/v1/ui\"}" >/dev/null
-
+open_page() { ask "/session/$session/url" "{\"url\": \"http://$(node 1)/\"}" >/dev/null; }
+# Whether the element with the id $1 has the words $2.
+says() { holds "document.getElementById('$1').textContent.includes('$2')"; }
 shows() { holds "document.querySelector('[data-node=\\\"$1\\\"][data-role=$2]')"; }
+is() { says verdict "$2" && holds "document.getElementById('banner').dataset.state === '$1'"; }
+
+open_page
+soon "the page asks for the token" says verdict "requires a token"
+holds "(document.getElementById('token').value = '$(cat "$dir/token")', document.querySelector('button').click(), true)"
+soon "the cluster is healthy" is healthy Healthy
 soon "node 2 leads on the page" shows 2 leader
-holds "document.title.startsWith('<i') && !document.getElementById('html')" || { echo "page: a name became HTML"; exit 1; }
+holds "document.title.includes('<i') && !document.getElementById('html')" || { echo "page: a name became HTML"; exit 1; }
+"$program" put --endpoints "$nodes" city Oslo >/dev/null
+soon "the write is on a curve" holds "document.querySelector('#times path').getAttribute('d')"
+
+disown -a
 kill -9 "${started[1]}"
-soon "node 2 is down on the page" shows 2 down
-another_leads() { holds "document.querySelector('[data-role=leader]')"; }
-soon "another node leads on the page" another_leads
-holds "document.getElementById('events').textContent.includes('node 2 does not answer')" ||
-    { echo "page: there is no event"; exit 1; }
+soon "node 2 is silent on the page" shows 2 silent
+soon "the cluster bears no further failure" is degraded "Bears no further failure"
+soon "the page says what to do" says advice "Start node 2"
+open_page
+soon "the events survive a reload" says events "no answer comes from the node 2"
+
+kill -9 "${started[2]}"
+soon "the cluster is down" is down Down
+soon "the curve shows the outage" holds "[...document.querySelectorAll('#rates .outage')].some(it => it.width.baseVal.value > 2)"
+kill -9 "${started[0]}"
+soon "the page gives up its verdict" is unknown "does not answer"
 ask "/session/$session/url" '{"url": "about:blank"}' >/dev/null
 curl -s -X DELETE "$driver/session/$session" >/dev/null
 echo "page: ok"

@@ -104,7 +104,7 @@ pub use inbox::write_caller::WriteReply;
 pub use log::budget::{Reservation, SharedBudget};
 pub use observe::leadership::{LeadershipChange, LeadershipGuard};
 pub use observe::metrics::{FollowerMetrics, Misfit, RaftMetrics, ServerState, StepDown, Wait, WaitError};
-pub use observe::snapshot_failure::SnapshotFailure;
+pub use observe::snapshots::{SnapshotBuilds, SnapshotFailure};
 pub use observe::state_hash::StateHashMismatch;
 pub use observe::write_times::{TimeCounts, WriteTimes};
 pub use openraft_adapters::Fatal;

@@ -6,6 +6,11 @@
 //! thread, like tokio's runtime: functions such as `Examination::read(dir)` have no argument that could carry
 //! it. Without the feature `testing` there is none, and the compiler removes every test for it.
 
+#[cfg(not(unix))]
+compile_error!(
+    "this library needs a system of the Unix family: it syncs directories, and reads and writes files at positions. Only Linux is tested."
+);
+
 pub mod fs;
 pub mod net;
 pub mod thread;
@@ -101,6 +106,13 @@ pub fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
 /// The number of this process. Every simulated program has the number 1.
 pub fn process_id() -> u32 {
     if is_simulated() { 1 } else { std::process::id() }
+}
+
+/// The seconds since 1970, by the machine's own clock. It may jump, so it is only shown to people. A simulated program has
+/// one fixed time.
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // The node's clock has no date.
+pub fn unix_seconds() -> u64 {
+    if is_simulated() { 1_800_000_000 } else { std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() }
 }
 
 /// `bytes`, or a part of them in a simulation, so that a short run reaches a limit of this size.

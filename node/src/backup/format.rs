@@ -40,6 +40,11 @@ pub(crate) struct Head {
     pub(crate) requires_token: bool,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) app_version: u16,
+    /// When the backup began, in seconds since 1970. Earlier releases do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) taken_at: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stale: bool,
     pub(crate) last_log_id: LogId<u64>,
     #[serde(default = "unknown", skip_serializing_if = "is_unknown")]
     pub(crate) bytes: u64,

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
-use openraft_adapters::StorageError;
+use openraft_adapters::system::unix_seconds;
+use openraft_adapters::{Env, StorageError};
 use openraft_client::Consistency;
 use openraft_client::api::{BACKUP_PATH, ErrorBody, GROUP_HEADER};
 use openraft_engine::ClusterId;
@@ -18,6 +20,7 @@ use super::bundle::{self, EMPTY_LINE, Pieces};
 use crate::host::replica::Replica;
 use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::members::sets::named;
+use crate::observe::counters::Counters;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
 const MISSING_FOR: Duration = Duration::from_secs(10);
@@ -85,13 +88,15 @@ impl Replica {
     /// See [`RaftNode::backup`](crate::RaftNode::backup).
     pub(crate) fn backup(&self, consistency: Consistency) -> BoxFuture<'_, Result<Pieces, BackupError>> {
         Box::pin(async move {
+            let taken_at = unix_seconds();
             // This comes first, so that the census knows the members and the plan.
             let confirmed = self.confirmed(consistency).await?;
             let sources = self.until_there(|census| census.sources(consistency)).await;
             let sources = sources.map_err(|reason| BackupError::HasGroups { reason })?;
-            let own = self.backup_up_to(confirmed).await?;
+            let own = self.backup_up_to(confirmed, taken_at).await?;
+            let counts_from = confirmed.map(|_| taken_at);
             if sources.is_empty() {
-                return Ok(own);
+                return Ok(self.noting_its_end(own, counts_from));
             }
             let (node, parts) = (self.borrowed(), 1 + sources.len());
             let failed = FailedNodes::default();
@@ -100,8 +105,23 @@ impl Replica {
                     node.borrowed().part(group, source, consistency, failed.clone())
                 })
                 .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
-            Ok(bundle::encoded(parts, own.chain(others).boxed()))
+            Ok(self.noting_its_end(bundle::encoded(parts, own.chain(others).boxed()), counts_from))
         })
+    }
+
+    /// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.
+    fn noting_its_end(&self, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
+        let Some(taken_at) = taken_at else { return pieces };
+        let noting = (pieces, self.host.counters.clone(), self.host.env.clone());
+        let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
+            let piece = pieces.try_next().await?;
+            if piece.is_none() {
+                counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
+                counters.history.note(env.now(), "this node has sent a backup");
+            }
+            Ok(piece.map(|piece| (piece, (pieces, counters, env))))
+        };
+        stream::try_unfold(noting, next).boxed()
     }
 
     /// Asks the members until `look` accepts their answers, for as long as a group may be missing.
@@ -181,7 +201,8 @@ impl Replica {
         let replica = Replica::of_group(&self.host, group).filter(|it| it.cluster_id() == Some(group_id));
         let reason = format!("no replica of the group {group} serves here");
         let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
-        replica.backup_up_to(replica.confirmed(consistency).await?).await
+        let taken_at = unix_seconds();
+        replica.backup_up_to(replica.confirmed(consistency).await?, taken_at).await
     }
 
     async fn open_at(

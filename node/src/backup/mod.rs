@@ -105,6 +105,10 @@ pub struct Backup {
     pub requires_token: bool,
     /// The version of the application in its cluster. The restored node starts only with a program that knows it.
     pub app_version: u16,
+    /// When it began, in seconds since 1970 by the clock of the node that gave it. `None` if it is of release 0.2.0.
+    pub taken_at: Option<u64>,
+    /// Whether no leader was asked, so that it may lack writes from before that time.
+    pub is_stale: bool,
     /// Of all groups.
     heads: Vec<Head>,
 }
@@ -125,10 +129,22 @@ impl Backup {
             .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
             Ok(Ok(heads)) => {
-                let Head { cluster, requires_token, app_version, last_log_id, .. } = heads[0].clone();
+                let Head { cluster, requires_token, app_version, taken_at, is_stale, last_log_id, .. } =
+                    heads[0].clone();
                 let bytes = heads.iter().map(|head| head.bytes).sum();
                 let groups = heads[1..].iter().map(|head| head.group).collect();
-                Ok(Self { file, cluster, last_log_id, bytes, groups, requires_token, app_version, heads })
+                Ok(Self {
+                    file,
+                    cluster,
+                    last_log_id,
+                    bytes,
+                    groups,
+                    requires_token,
+                    app_version,
+                    taken_at,
+                    is_stale,
+                    heads,
+                })
             }
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),

@@ -19,9 +19,11 @@ const TRIES: u32 = 3;
 
 impl Replica {
     /// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
+    /// `taken_at` is a time before the confirmation.
     pub(super) fn backup_up_to(
         &self,
         confirmed: Option<LogId<u64>>,
+        taken_at: u64,
     ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
         Box::pin(async move {
             let end = match confirmed {
@@ -43,6 +45,8 @@ impl Replica {
                 cluster_version: snapshot.meta.membership.membership.version().0,
                 requires_token: snapshot.meta.membership.membership.requires_token(),
                 app_version: snapshot.meta.membership.membership.app_version(),
+                taken_at: Some(taken_at),
+                is_stale: confirmed.is_none(),
                 last_log_id,
                 bytes: snapshot.source.len(),
             };

@@ -163,11 +163,11 @@ impl Starting {
         let forwarder = Forwarder::new(self.env.clone(), dialer, self.settings.token.clone(), budget);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
         let Running { raft, groups, bootstrap, network, disk, jobs, versions, token } = running;
-        let counters = Counters::new();
+        let counters = Counters::new(self.env.now());
         let open = OpenParts {
             bootstrap,
             arriving: task,
-            _leaders: counters.watch_leaders(&*raft),
+            _leaders: counters.watch_leaders(&*raft, self.env.clone()),
             _jobs: jobs,
             groups,
             token_network: network.with_token,

@@ -9,7 +9,8 @@ use async_trait::async_trait;
 use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
-    Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotFailure, WriteError, WriteTimes,
+    Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotBuilds, SnapshotFailure, WriteError,
+    WriteTimes,
 };
 use openraft_engine::{
     BasicNode, ChangePrecondition, ClusterVersion, LogId, MembershipChange, Replica, SnapshotMeta,
@@ -20,6 +21,9 @@ use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
 use crate::order::message::{Order, Outcome, Proposal, VoterCheck};
 use crate::parts::NodeTypeConfig;
+
+/// Gets the leader and its term, or `None` if no leader is known.
+type LeaderHook = Box<dyn Fn(Option<(u64, u64)>) + Send>;
 
 pub(crate) type Condition<'a> = &'a mut (dyn FnMut(&Metrics) -> bool + Send);
 
@@ -37,13 +41,14 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn requires_token(&self) -> bool;
     fn write_times(&self) -> WriteTimes;
     fn snapshot_failure(&self) -> Option<SnapshotFailure>;
+    fn snapshot_builds(&self) -> SnapshotBuilds;
     fn has_state_on_disk(&self) -> bool;
     fn state_loss(&self) -> Option<StorageError>;
     fn reserve(&self, bytes: u64) -> Result<Reservation, String>;
     fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>);
 
-    /// Calls `hook` whenever the replica learns of a leader, until the result is dropped.
-    fn on_new_leader(&self, hook: Box<dyn Fn() + Send>) -> Box<dyn Send>;
+    /// Calls `hook` whenever the leader changes, until the result is dropped.
+    fn on_leader_change(&self, hook: LeaderHook) -> Box<dyn Send>;
 
     fn metrics(&self) -> Metrics;
     fn metrics_reader(&self) -> MetricsReader;
@@ -118,6 +123,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::write_times(self)
     }
 
+    fn snapshot_builds(&self) -> SnapshotBuilds {
+        Raft::snapshot_builds(self)
+    }
+
     fn snapshot_failure(&self) -> Option<SnapshotFailure> {
         Raft::snapshot_failure(self)
     }
@@ -138,10 +147,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::avoid_as_leaders(self, nodes);
     }
 
-    fn on_new_leader(&self, hook: Box<dyn Fn() + Send>) -> Box<dyn Send> {
+    fn on_leader_change(&self, hook: LeaderHook) -> Box<dyn Send> {
         Box::new(self.on_leadership_change(move |change| {
-            if let LeadershipChange::Changed { leader: Some(_), .. } = change {
-                hook();
+            if let LeadershipChange::Changed { leader, vote } = change {
+                hook(leader.map(|id| (id, vote.term)));
             }
         }))
     }

@@ -16,7 +16,12 @@ impl Replica {
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
         match consistency {
             Consistency::Lease if !self.host.config.lease_reads => Err(ReadError::LeasesOff),
-            Consistency::Linearizable | Consistency::Lease => self.confirm(consistency).await.map(Some),
+            Consistency::Linearizable | Consistency::Lease => {
+                let (env, begun) = (&self.host.env, self.host.env.now());
+                let confirmed = self.confirm(consistency).await;
+                self.host.counters.note_read(confirmed.is_ok().then(|| env.now().since(begun)));
+                confirmed.map(Some)
+            }
             Consistency::Stale => Ok(None),
         }
     }

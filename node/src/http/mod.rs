@@ -2,7 +2,7 @@
 //!
 //! `service` takes every request: `access` decides who may do what, and `deadline` ends its calls before its
 //! client gives up. `routes` puts together `admin`, `clients` and the application's routes, each behind one
-//! of the `guards`. `bodies` reads the bodies of requests.
+//! of the `guards`. `bodies` reads the bodies of requests. `page` is for browsers.
 
 pub(crate) mod access;
 #[cfg(feature = "routes")]
@@ -14,6 +14,8 @@ pub(crate) mod clients;
 pub(crate) mod deadline;
 #[cfg(feature = "routes")]
 mod guards;
+#[cfg(feature = "routes")]
+mod page;
 #[cfg(feature = "routes")]
 pub(crate) mod routes;
 pub(crate) mod service;

@@ -107,8 +107,14 @@ impl Service<Request<Incoming>> for NodeService {
         } else if needed == Some(Role::Node) {
             own_answer(answer_member(self.node.clone(), request).boxed())
         } else {
+            #[cfg(feature = "routes")]
+            let may_lead_to_page = super::page::is_root_in_a_browser(&request);
             let deadline = Deadline::of(request.headers(), &self.gate.env);
             let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));
+            #[cfg(feature = "routes")]
+            if may_lead_to_page {
+                return future::Either::Left(answer.map_ok(super::page::unless_served).boxed());
+            }
             future::Either::Right(in_time(deadline, answer).map_ok(|answer| answer.map(Either::Right)))
         }
     }

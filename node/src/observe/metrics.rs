@@ -1,7 +1,7 @@
 //! The metrics of a node in the text form of Prometheus. `docs/monitoring.md` lists them.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft_adapters::engine::LogIdOptionExt;
@@ -69,6 +69,14 @@ impl Exposition {
             family.get_or_create(&label).inc_by(value);
         }
         self.0.register(name, help, family);
+    }
+
+    fn seconds(&mut self, name: &str, help: &str, microseconds: Vec<(Label, u64)>) {
+        let family = Family::<Label, Counter<f64, AtomicU64>>::default();
+        for (label, value) in microseconds {
+            family.get_or_create(&label).inc_by(value as f64 / 1e6);
+        }
+        self.0.register_with_unit(name, help, Unit::Seconds, family);
     }
 
     fn gauges<T: TryInto<i64>>(
@@ -167,17 +175,8 @@ impl Replica {
             let help = "The longest sync of the log";
             shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
         }
-        let traffic = self.host.traffic.list();
-        let lanes = |count: fn(&LaneTraffic) -> u64| {
-            let sum = move |sent: &PeerTraffic| {
-                [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum::<u64>()
-            };
-            traffic.iter().map(move |(id, sent)| (label("peer", id), sum(sent))).collect::<Vec<_>>()
-        };
-        shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
-        let help = "Connections to a node that broke, or could not be opened";
-        shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
-        shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
+        self.show_traffic(&mut shown);
+        self.show_service(&mut shown);
         let help = "Bytes of committed entries that are not applied";
         shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
         let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
@@ -220,6 +219,55 @@ impl Replica {
         let mut text = String::new();
         prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
         text
+    }
+
+    fn show_traffic(&self, shown: &mut Exposition) {
+        let traffic = self.host.traffic.list();
+        let by_peer = |count: &dyn Fn(&PeerTraffic) -> u64| {
+            traffic.iter().map(|(id, sent)| (label("peer", id), count(sent))).collect()
+        };
+        let lanes = |count: fn(&LaneTraffic) -> u64| {
+            by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
+        };
+        shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
+        let help = "Connections to a node that broke, or could not be opened";
+        shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
+        shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
+        shown.counters("peer_sent_messages", "Messages sent to a node", lanes(|lane| lane.batches.sum()));
+        shown.counters(
+            "peer_sent_batches",
+            "The writes to its connections that had them",
+            lanes(|lane| lane.batches.count()),
+        );
+        shown.seconds("peer_send_wait", "How long those writes have waited", lanes(|lane| lane.waits.sum()));
+        shown.counters("peer_answers", "Answers of a node", lanes(|lane| lane.answers.count()));
+        shown.seconds("peer_answer", "How long the node took for them", lanes(|lane| lane.answers.sum()));
+        let help = "How often a node has refused this one or a message";
+        shown.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
+    }
+
+    /// The process, and its reads, snapshots and backups.
+    fn show_service(&self, shown: &mut Exposition) {
+        let (counters, release) = (&self.host.counters, label("release", env!("CARGO_PKG_VERSION")));
+        shown.gauges("build_info", "1, with the release of the library", [(release, 1)]);
+        if let Some(bytes) = super::resident_bytes() {
+            shown.gauge("resident_bytes", "The memory of the whole process that is in RAM", bytes);
+        }
+        let help = "The time until a read that is not stale could be answered";
+        shown.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
+        shown.0.register("reads_failed", "Such reads that were not confirmed", counters.failed_reads.clone());
+        let replicas = self.host.running_groups().map(|(_, raft)| raft).chain([self.raft.clone()]);
+        let builds: Vec<_> = replicas.map(|raft| raft.snapshot_builds()).collect();
+        shown.counter(
+            "snapshots_built",
+            "Snapshots that the present replicas have built",
+            builds.iter().map(|it| it.count).sum(),
+        );
+        let time = Counter::<f64, AtomicU64>::default();
+        time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
+        shown.0.register_with_unit("snapshot_build", "How long that took", Unit::Seconds, time);
+        let help = "When the last backup began that this node has sent whole, since 1970, or 0";
+        shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
     }
 
     fn show_verdict(&self, shown: &mut Exposition) {

@@ -17,7 +17,7 @@ use crate::http::access::may_name_peers;
 use crate::order::whois::Found;
 
 /// How long a member may take to send its status.
-const ASKED_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).

@@ -130,7 +130,7 @@ async fn write(
 ) -> Outcome {
     let begun = host.env.now();
     let outcome = raft.write(session, proposal, within).await;
-    host.counters.note_write(&outcome, host.env.now().since(begun));
+    host.counters.note_write(&outcome, begun, host.env.now());
     outcome
 }
 

@@ -67,6 +67,8 @@ fn backup_seeds() -> Vec<Vec<u8>> {
             cluster_version: ClusterVersion::NEWEST.0,
             requires_token: content.is_empty(),
             app_version: u16::from(content.is_empty()),
+            taken_at: content.is_empty().then_some(1_800_000_000),
+            is_stale: content.is_empty(),
             last_log_id: LogId::new(4, 3, u64::MAX),
             bytes: content.len() as u64,
         };

@@ -321,7 +321,7 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// Takes the view of the state between two batches, and starts a task that writes the snapshot while
     /// other entries are applied.
     async fn build_snapshot(&mut self) -> Result<(), StorageError> {
-        let inbox = self.inbox.clone();
+        let (inbox, env, begun) = (self.inbox.clone(), self.env.clone(), self.env.now());
         let builder = match self.membership.clone() {
             Some(membership) => self.machine.snapshot_builder(membership).await,
             None => Err(StorageError::message(
@@ -337,12 +337,13 @@ impl<C: RaftTypeConfig> Applier<C> {
                     let result = built.unwrap_or_else(|panic| {
                         Err(StorageError::message("building a snapshot", panic_text(&*panic)))
                     });
-                    inbox.notify(Notification::SnapshotBuilt { result });
+                    inbox.notify(Notification::SnapshotBuilt { result, took: env.now().since(begun) });
                     drop(using);
                 }));
             }
             Err(error) => {
-                inbox.notify(Notification::SnapshotBuilt { result: Err(error) });
+                inbox
+                    .notify(Notification::SnapshotBuilt { result: Err(error), took: env.now().since(begun) });
             }
         }
         Ok(())

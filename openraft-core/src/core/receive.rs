@@ -40,13 +40,13 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let mismatch = self.kept.state_hashes.get_or_insert_default().note_own(own);
                 self.log_hash_mismatch(mismatch);
             }
-            Notification::SnapshotBuilt { result: Ok(meta) } => {
+            Notification::SnapshotBuilt { result: Ok(meta), took } => {
                 tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
-                self.last_snapshot.note(None);
+                self.last_snapshot.note_built(took);
                 self.check_room();
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
             }
-            Notification::SnapshotBuilt { result: Err(error) } => {
+            Notification::SnapshotBuilt { result: Err(error), .. } => {
                 self.check_room();
                 tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
                 self.last_snapshot.note(Some(&error));

@@ -31,7 +31,7 @@ use crate::inbox::write_caller::{WriteAnswer, WriteCaller};
 use crate::log::budget::{Budget, NoRoom, Reservation};
 use crate::log::reader::LogReader;
 use crate::observe::leadership::Hooks;
-use crate::observe::snapshot_failure::LastSnapshot;
+use crate::observe::snapshots::{LastSnapshot, SnapshotBuilds};
 use crate::observe::write_times::{WriteCounters, WriteTimes};
 use crate::{
     Config, Fatal, ForwardToLeader, InitializeError, LeadershipChange, LeadershipGuard, RaftMetrics,
@@ -487,6 +487,11 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Whether the last snapshot that this node began to build or to install has failed, and why.
     pub fn snapshot_failure(&self) -> Option<SnapshotFailure> {
         self.shared.last_snapshot.failure()
+    }
+
+    /// How many snapshots this node has built, and how long that took.
+    pub fn snapshot_builds(&self) -> SnapshotBuilds {
+        self.shared.last_snapshot.builds()
     }
 
     /// How long the writes took that this node has proposed as the leader.

@@ -215,7 +215,7 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     /// The state machine has hashed itself.
     StateHashed { own: StateHash },
     /// A snapshot was built, or not.
-    SnapshotBuilt { result: Result<SnapshotMetaOf<C>, StorageError> },
+    SnapshotBuilt { result: Result<SnapshotMetaOf<C>, StorageError>, took: std::time::Duration },
     /// A received snapshot was installed, or not.
     SnapshotInstalled { result: Result<(), StorageError> },
     /// A read has met a damaged entry.

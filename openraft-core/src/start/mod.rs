@@ -30,7 +30,7 @@ use crate::log::budget::{Budget, SharedBudget};
 use crate::log::reader::LogReader;
 use crate::log::tail::Tail;
 use crate::observe::leadership::Hooks;
-use crate::observe::snapshot_failure::LastSnapshot;
+use crate::observe::snapshots::LastSnapshot;
 use crate::observe::write_times::WriteCounters;
 use crate::{InvalidConfig, Raft, RaftMetrics, RaftParts, StartError};
 use options::{SPARE_FOLLOWER_LAG_MS, StartOptions};

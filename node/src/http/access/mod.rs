@@ -127,6 +127,12 @@ impl Gate {
         let has_wrong_token = lacks_token && request.headers().contains_key(AUTHORIZATION);
         match self.probes.probe(request.method(), request.uri().path()) {
             Some(probe) if !has_wrong_token => Ok(Admitted::Probe(probe)),
+            #[cfg(feature = "routes")]
+            _ if !has_wrong_token && super::page::is_asked_for(request) => Ok(Admitted::Probe(Probe::Page)),
+            #[cfg(feature = "routes")]
+            _ if !has_wrong_token && super::page::is_root_in_a_browser(request) => {
+                Ok(Admitted::Probe(Probe::Root))
+            }
             _ if lacks_token => Err(Denied::NoToken),
             _ => Err(Denied::Forbidden(format!(
                 "{visitor} has no role: it needs a DNS name such as client.CLUSTER, with the name of this cluster"

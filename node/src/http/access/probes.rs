@@ -1,5 +1,5 @@
 //! The two questions that anybody may ask: whether the node runs, and whether it is ready. The answer is yes
-//! or no, and nothing else.
+//! or no, and nothing else. Anybody may also have the empty page, which then asks for the token.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -8,10 +8,16 @@ use openraft_client::api::{Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
 
 use crate::http::answers::{json, refusal};
 
+pub(crate) const PAGE_PATH: &str = "/node/v1/ui";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
     Health,
     Ready,
+    #[cfg(feature = "routes")]
+    Page,
+    #[cfg(feature = "routes")]
+    Root,
 }
 
 /// The paths of the application that say what those of the admin routes say.
@@ -39,8 +45,8 @@ impl ProbePaths {
     }
 
     /// The paths that need no credentials.
-    pub(crate) fn open(&self) -> [String; 4] {
-        self.all().map(|(path, _)| path.to_owned())
+    pub(crate) fn open(&self) -> Vec<String> {
+        self.all().into_iter().map(|(path, _)| path).chain([PAGE_PATH]).map(str::to_owned).collect()
     }
 
     /// Which probe a request is, if it is one.
@@ -55,6 +61,10 @@ impl Probe {
     pub(crate) fn answer(self, is_ready: bool) -> Response<Full<Bytes>> {
         match self {
             Self::Health => json(&serde_json::json!({ "status": "ok" })),
+            #[cfg(feature = "routes")]
+            Self::Page => crate::http::page::page(),
+            #[cfg(feature = "routes")]
+            Self::Root => crate::http::page::way_to_the_page(),
             Self::Ready if is_ready => json(&serde_json::json!({ "status": "ready" })),
             Self::Ready => {
                 refusal(Code::NotReady, "the node tells the reason only to callers with credentials")

@@ -1,5 +1,4 @@
-//! The admin routes: what an operator asks a node for, over HTTP and in JSON. The table is in the crate's
-//! documentation.
+//! The admin routes: what an operator asks a node for, over HTTP and in JSON. `docs/routes.md` has the table.
 
 pub(crate) mod answers;
 pub(crate) mod error;
@@ -29,6 +28,9 @@ impl Replica {
             .route("/plan", get(monitor::plan))
             .route("/cluster", get(monitor::cluster))
             .route("/cluster/groups", get(monitor::groups_health))
+            .route("/cluster/map", get(monitor::group_map))
+            .route("/cluster/history", get(monitor::cluster_history))
+            .route("/history", get(monitor::history))
             .route("/ui", get(monitor::page))
             .route("/metrics", get(monitor::metrics))
             .route("/health", get(monitor::health))

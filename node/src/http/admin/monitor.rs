@@ -14,8 +14,9 @@ use super::queries::{WithinQuery, query};
 use super::weak_node::WeakNode;
 use crate::http::access::may_name_peers;
 use crate::members::census::CENSUS_WITHIN;
-use crate::members::census::health::GroupsHealth;
+use crate::members::census::health::{GroupMap, GroupsHealth};
 use crate::observe::group_info::GroupInfo;
+use crate::observe::history::Recent;
 use crate::observe::metrics::PROMETHEUS;
 use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
 use crate::observe::status::members;
@@ -59,19 +60,20 @@ pub(super) async fn groups_health(
     Ok(Json(weak.node()?.groups_health(within).await))
 }
 
-/// A page that shows the cluster.
+pub(super) async fn group_map(State(weak): State<WeakNode>) -> Result<Json<GroupMap>, AdminError> {
+    Ok(Json(weak.node()?.group_map().await))
+}
+
+pub(super) async fn history(State(weak): State<WeakNode>) -> Result<Json<Recent>, AdminError> {
+    Ok(Json(weak.node()?.recent()))
+}
+
+pub(super) async fn cluster_history(State(weak): State<WeakNode>) -> Result<Json<Vec<Recent>>, AdminError> {
+    Ok(Json(weak.node()?.recent_of_all().await))
+}
+
 pub(super) async fn page() -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CACHE_CONTROL, "no-cache"),
-        // It loads nothing and sends nothing, except to this node.
-        (
-            header::CONTENT_SECURITY_POLICY,
-            "default-src 'none'; connect-src 'self'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
-             base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        ),
-    ];
-    (headers, include_str!("ui.html")).into_response()
+    crate::http::page::page().into_response()
 }
 
 pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, AdminError> {

@@ -65,8 +65,37 @@ pub struct GroupsHealth {
     pub undialled: Vec<String>,
 }
 
+/// What `GET cluster/map` answers: the verdict, and each group but the group 0.
+#[cfg(feature = "routes")]
+#[derive(Serialize)]
+pub(crate) struct GroupMap {
+    #[serde(flatten)]
+    health: GroupsHealth,
+    brief: String,
+    places: Vec<GroupPlace>,
+}
+
+#[cfg(feature = "routes")]
+#[derive(Serialize)]
+struct GroupPlace {
+    group: u64,
+    leader: Option<u64>,
+    /// By the plan, if no replica answers.
+    voters: BTreeSet<u64>,
+    /// Those of them that take part.
+    working: BTreeSet<u64>,
+}
+
 fn groups(numbers: &[u64]) -> String {
     named("group", &numbers.iter().copied().collect())
+}
+
+fn bearing(failures: usize) -> String {
+    match failures {
+        0 => "it bears no further failure".to_owned(),
+        1 => "it bears the failure of 1 more node".to_owned(),
+        _ => format!("it bears the failure of {failures} more nodes"),
+    }
 }
 
 impl GroupsHealth {
@@ -75,6 +104,20 @@ impl GroupsHealth {
         let leaderless = (!self.leaderless.is_empty())
             .then(|| format!("no node leads {}{}", groups(&self.leaderless), self.of_silent_nodes()));
         leaderless.into_iter().chain(self.misfits.iter().chain(&self.undialled).cloned()).collect()
+    }
+
+    /// Like the summary, but it counts the groups instead of naming them.
+    pub(crate) fn brief(&self) -> String {
+        let share = |which: &[u64]| which.iter().filter(|group| **group != GROUP).count();
+        let lead = match (self.verdict, self.leaderless.len()) {
+            (Some(Verdict::Down), 0) => "no node leads the cluster".to_owned(),
+            (Some(Verdict::Down), count) => format!("no node leads {count} of {} groups", self.groups),
+            _ => bearing(self.bears_failures),
+        };
+        let thin = Some(share(&self.too_few_replicas)).filter(|count| *count > 0);
+        let thin = thin.map(|count| format!("; too few replicas in {count} of {} groups", self.groups));
+        let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
+        format!("{}{lead}{}{}", verdict.unwrap_or_default(), thin.unwrap_or_default(), self.of_silent_nodes())
     }
 
     fn of_silent_nodes(&self) -> String {
@@ -99,11 +142,7 @@ impl GroupsHealth {
                 } else {
                     Verdict::Healthy
                 },
-                match bears {
-                    0 => "it bears no further failure".to_owned(),
-                    1 => "it bears the failure of 1 more node".to_owned(),
-                    _ => format!("it bears the failure of {bears} more nodes"),
-                },
+                bearing(bears),
             ),
         };
         for (what, which) in
@@ -193,6 +232,35 @@ impl Census {
 impl Replica {
     /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
     pub(crate) async fn groups_health(&self, within: Duration) -> GroupsHealth {
-        self.census(None, within).await.health()
+        self.judge(&self.census(None, within).await)
+    }
+
+    fn judge(&self, census: &Census) -> GroupsHealth {
+        let health = census.health();
+        self.host.counters.history.note_verdict(self.host.env.now(), &health);
+        health
+    }
+
+    #[cfg(feature = "routes")]
+    pub(crate) async fn group_map(&self) -> GroupMap {
+        let census = self.census(None, super::CENSUS_WITHIN).await;
+        let living = census.living_groups();
+        let found = living.iter().map(|group| {
+            let (voter_sets, working) = group.voters();
+            GroupPlace {
+                group: group.number,
+                leader: group.leader(),
+                voters: voter_sets.into_iter().flatten().collect(),
+                working,
+            }
+        });
+        let unseen = census.unseen(&living).map(|(group, holders)| GroupPlace {
+            group,
+            leader: None,
+            voters: holders.iter().copied().collect(),
+            working: BTreeSet::new(),
+        });
+        let health = self.judge(&census);
+        GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
     }
 }

@@ -1,6 +1,7 @@
 //! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once, and
-//! `state` a state on disk.
+//! `state` a state on disk. `entries` lists a log.
 
+pub(crate) mod entries;
 pub(crate) mod group;
 pub(crate) mod reading;
 pub(crate) mod state;

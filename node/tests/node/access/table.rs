@@ -26,7 +26,10 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("GET /node/v1/cluster", Some(Monitor)),
     ("GET /node/v1/cluster/groups", Some(Monitor)),
     ("GET /node/v1/metrics", Some(Monitor)),
-    ("GET /node/v1/ui", Some(Monitor)),
+    ("GET /node/v1/cluster/map", Some(Monitor)),
+    ("GET /node/v1/cluster/history", Some(Monitor)),
+    ("GET /node/v1/history", Some(Monitor)),
+    ("GET /node/v1/ui", None),
     ("POST /node/v1/app/session", Some(Client)),
     ("POST /node/v1/app/write", Some(Client)),
     ("POST /node/v1/app/read", Some(Client)),
@@ -260,4 +263,36 @@ async fn the_table_has_every_route_of_the_library() {
         known.filter(|route| route.contains(" /node/") || route.contains(" /raft/")).collect();
     assert_eq!(served.symmetric_difference(&known).collect::<Vec<_>>(), Vec::<&String>::new());
     end([node]).await;
+}
+
+#[test]
+fn the_page_on_routes_has_the_routes_of_the_table_with_their_roles() {
+    let rows = include_str!("../../../../docs/routes.md").lines().filter(|line| line.starts_with("| `"));
+    let stated =
+        rows.map(|row| row.split('|').skip(1).take(2).map(|cell| cell.trim().replace('`', "")).collect());
+    let of_library =
+        ROUTES.iter().filter(|(route, _)| route.contains(" /node/") || route.contains(" /raft/"));
+    let known = of_library.map(|(route, role)| {
+        vec![(*route).to_owned(), role.map(|role| role.to_string()).unwrap_or_default()]
+    });
+    assert_eq!(stated.collect::<BTreeSet<Vec<_>>>(), known.collect());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_browser_is_led_from_the_root_to_the_page_unless_the_application_serves_it() {
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
+    let serving = start(&dir.path().join("1"), &list[..1], |builder| builder.token(tokens(dir.path()))).await;
+    let plain = builder(&dir.path().join("2"), 2, &list[1..]).start().await.unwrap();
+    let browser = || Credentials::default().header("accept", "text/html,*/*");
+    for (node, shows, status) in [
+        (&plain, browser(), 302),
+        (&plain, Credentials::default(), 404),
+        (&serving, browser(), 302),
+        (&serving, browser().token(Monitor), 302),
+        (&serving, browser().token(Client), 200),
+        (&serving, Credentials::default(), 401),
+    ] {
+        assert_eq!(shows.ask(node.address(), "GET /").await.status, status);
+    }
+    end([serving, plain]).await;
 }

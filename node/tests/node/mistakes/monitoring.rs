@@ -46,6 +46,7 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
     soon(leader.raft_node().raft().trigger().snapshot()).await.unwrap();
     let purged = leader.raft_node().raft().wait(None).metrics(|m| m.purged.is_some(), "a purge");
     soon(purged).await.unwrap();
+    soon(leader.raft_node().confirm_read(openraft_node::Consistency::Linearizable)).await.unwrap();
     // A cluster with groups has a verdict.
     soon(leader.groups().lead(7)).await.unwrap();
     until(|| leader.raft_node().prometheus().contains("raft_cluster_verdict")).await;
@@ -63,6 +64,9 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         "raft_members{kind=\"voter\"} 3",
         "raft_writes_total{outcome=\"done\"} 3",
         "raft_write_duration_seconds_count 3",
+        "raft_snapshots_built_total 1",
+        "raft_read_confirm_seconds_count 1",
+        "raft_backup_timestamp_seconds 0",
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
     }

@@ -1,0 +1,54 @@
+//! The page that shows the cluster in a browser. It is the same text on every node, and asks for all that it shows.
+
+use bytes::Bytes;
+use http_body_util::{Either, Full};
+use hyper::header::{ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
+use hyper::{Method, Request, Response, StatusCode};
+
+use super::access::probes::PAGE_PATH;
+use super::service::NodeResponse;
+
+const PAGE: &str = concat!(
+    include_str!("page.html"),
+    "<style>\n",
+    include_str!("page.css"),
+    "</style>\n<script>\n",
+    include_str!("page.js"),
+    "</script>\n</html>\n"
+);
+/// It loads nothing and sends nothing, except to this node.
+const POLICY: &str = "default-src 'none'; connect-src 'self'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+pub(super) fn is_asked_for<B>(request: &Request<B>) -> bool {
+    request.method() == Method::GET && request.uri().path() == PAGE_PATH
+}
+
+pub(super) fn is_root_in_a_browser<B>(request: &Request<B>) -> bool {
+    let takes_html =
+        || request.headers().get(ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"));
+    request.uri().path() == "/" && request.method() == Method::GET && takes_html()
+}
+
+pub(super) fn page() -> Response<Full<Bytes>> {
+    let head = Response::builder()
+        .header(CONTENT_TYPE, "text/html; charset=utf-8")
+        .header(CACHE_CONTROL, "no-cache");
+    head.header(CONTENT_SECURITY_POLICY, POLICY).body(PAGE.into()).expect("the headers are valid")
+}
+
+pub(super) fn way_to_the_page() -> Response<Full<Bytes>> {
+    Response::builder()
+        .status(StatusCode::FOUND)
+        .header(LOCATION, PAGE_PATH)
+        .body(Full::default())
+        .expect("the header is valid")
+}
+
+/// The application's `answer` to a browser that asks for `/`. If it has none for this caller, the way to the page.
+pub(super) fn unless_served(answer: axum::response::Response) -> NodeResponse {
+    match answer.status() {
+        StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => way_to_the_page().map(Either::Left),
+        _ => answer.map(Either::Right),
+    }
+}
