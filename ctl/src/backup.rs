@@ -17,6 +17,7 @@ use crate::groups::groups_of;
 use crate::http::Call;
 use crate::options::{BackupOptions, RestoreOptions};
 use crate::progress::Progress;
+use crate::spoken::utc;
 use crate::status::{is_of_an_earlier_release, node_status};
 use crate::wire;
 
@@ -119,24 +120,32 @@ struct BackupSummary<'a> {
     cluster: &'a str,
     last_log_index: u64,
     bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    taken_at: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stale: bool,
     #[serde(skip_serializing_if = "<[u64]>::is_empty")]
     groups: &'a [u64],
 }
 
 impl<'a> BackupSummary<'a> {
-    fn of(Backup { file, cluster, last_log_id, bytes, groups, .. }: &'a Backup) -> Self {
+    fn of(Backup { file, cluster, last_log_id, bytes, groups, taken_at, is_stale, .. }: &'a Backup) -> Self {
         Self {
             file: file.display().to_string(),
             cluster,
             last_log_index: last_log_id.index,
             bytes: *bytes,
+            taken_at: taken_at.map(utc),
+            stale: *is_stale,
             groups,
         }
     }
 }
 
 fn describe(backup: &Backup) -> String {
-    let Backup { file, cluster, last_log_id, bytes, groups, .. } = backup;
+    let Backup { file, cluster, last_log_id, bytes, groups, taken_at, .. } = backup;
+    let stale = if backup.is_stale { " without a leader, so it may lack earlier writes" } else { "" };
+    let time = taken_at.map(|seconds| format!(", taken at {}{stale}", utc(seconds))).unwrap_or_default();
     let of_groups = match groups.len() {
         0 => String::new(),
         count => format!(
@@ -145,7 +154,7 @@ fn describe(backup: &Backup) -> String {
         ),
     };
     format!(
-        "{}: the cluster {cluster:?} up to log index {}, {bytes} bytes\n{of_groups}",
+        "{}: the cluster {cluster:?} up to log index {}, {bytes} bytes{time}\n{of_groups}",
         file.display(),
         last_log_id.index
     )

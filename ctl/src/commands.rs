@@ -3,33 +3,41 @@
 //! Programs match on [`Command`] and build its variants, so it gains neither variants nor fields. What came
 //! later is added to its command line here.
 
+use std::time::Duration;
+
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
 use crate::discard::{self, DiscardOptions};
+use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::options::{HealthOptions, MemberCommand, RaiseOptions, RecoverOptions};
+use crate::options::{DoctorOptions, HealthOptions, MemberCommand, RaiseOptions, RecoverOptions};
 use crate::recover_groups::{self, RecoverGroupsOptions};
 use crate::replace::{self, ReplaceOptions};
+use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::{Command, Program, doctor, members, orders, recover};
 
 const WHOLE_CLUSTER: &str = "whole_cluster";
 const STRICT: &str = "strict";
+const WAIT: &str = "wait";
 const COMBINE: &str = "combine";
 const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
-/// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `require-token`,
-/// `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app` and `health --cluster`.
+/// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
+/// `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `health --cluster` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
 
 #[derive(Debug)]
 enum ParsedCommand {
-    ClusterHealth(HealthOptions, Scope),
+    Health(HealthOptions, Scope, Duration),
+    Entries(DoctorOptions, entries::Wanted),
+    Report(ReportOptions),
     RemoveDespiteGroups(MemberCommand),
     RaiseAppVersion(RaiseOptions),
     Replace(ReplaceOptions),
@@ -48,7 +56,9 @@ impl Commands {
     /// Why it was not done, or not with certainty.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
         match self.0 {
-            ParsedCommand::ClusterHealth(options, scope) => health::check(options, scope).await,
+            ParsedCommand::Health(options, scope, wait) => health::check_within(options, scope, wait).await,
+            ParsedCommand::Entries(options, wanted) => entries::list(options, wanted).await,
+            ParsedCommand::Report(options) => report::report(program.name, options).await,
             ParsedCommand::RemoveDespiteGroups(command) => {
                 members::run(command, members::Groups::Ignore).await
             }
@@ -96,6 +106,8 @@ fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::
 
 fn with_additions(program: clap::Command) -> clap::Command {
     let program = program.subcommand(require_token::command()).subcommand(drain::command());
+    let program =
+        change(program.subcommand(report::command()), "doctor", |doctor| doctor.args(entries::arguments()));
     let program = change(program.subcommand(recover_groups::command()), "recover", |recover| {
         let help = "With --new-cluster: take each group from the directory that has most of it. Only one directory is changed";
         recover.arg(flag(COMBINE, "combine", help).requires("new_cluster").conflicts_with("fill_from"))
@@ -103,7 +115,13 @@ fn with_additions(program: clap::Command) -> clap::Command {
     let program = change(program, "health", |health| {
         let help = "Give a verdict on the whole cluster. Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
         let strict = "With --cluster: also fail while a member is silent, a group has too few replicas, or replicas move";
+        let wait = Arg::new(WAIT).long(WAIT).value_name("SECONDS").value_parser(clap::value_parser!(u32));
         health
+            .arg(
+                wait.help(
+                    "Wait until all is healthy, for so many seconds at most. Then check as without this",
+                ),
+            )
             .arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
             .arg(flag(STRICT, "strict", strict).requires(WHOLE_CLUSTER))
     });
@@ -141,7 +159,7 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        ["discard", drain::NAME, recover_groups::NAME, require_token::NAME].contains(&name)
+        ["discard", drain::NAME, recover_groups::NAME, report::NAME, require_token::NAME].contains(&name)
             || Command::has_subcommand(name)
     }
 }
@@ -167,12 +185,30 @@ impl FromArgMatches for Commands {
             return RequireTokenOptions::from_arg_matches(require)
                 .map(|options| Self(ParsedCommand::RequireToken(options)));
         }
+        if let Some(report) = matches_of(matches, &[report::NAME]) {
+            return ReportOptions::from_arg_matches(report)
+                .map(|options| Self(ParsedCommand::Report(options)));
+        }
+        let wait = matches_of(matches, &["health"]).and_then(|health| health.get_one::<u32>(WAIT));
         let is_set =
             |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));
         Ok(Self(match Command::from_arg_matches(matches)? {
-            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) => {
-                let scope = if is_set(&["health"], STRICT) { Scope::WholeCluster } else { Scope::Cluster };
-                ParsedCommand::ClusterHealth(options, scope)
+            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) || wait.is_some() => {
+                let scope = match (is_set(&["health"], WHOLE_CLUSTER), is_set(&["health"], STRICT)) {
+                    (false, _) => Scope::Endpoints,
+                    (true, false) => Scope::Cluster,
+                    (true, true) => Scope::WholeCluster,
+                };
+                ParsedCommand::Health(
+                    options,
+                    scope,
+                    Duration::from_secs(wait.map_or(0, |seconds| (*seconds).into())),
+                )
+            }
+            Command::Doctor(options)
+                if let Some(wanted) = matches_of(matches, &["doctor"]).and_then(entries::Wanted::of) =>
+            {
+                ParsedCommand::Entries(options, wanted)
             }
             Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
                 ParsedCommand::RemoveDespiteGroups(command)

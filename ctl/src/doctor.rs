@@ -1,5 +1,6 @@
 //! `doctor`: what directories of stopped nodes hold, and whether it is whole.
 
+pub(crate) mod entries;
 pub(crate) mod text;
 
 use std::fmt::Write as _;

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use http::Method;
 use openraft_node::{GroupsHealth, Verdict};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::Client;
 use crate::exit::Failure;
@@ -47,13 +48,52 @@ struct Health<'a> {
     reason: Option<String>,
 }
 
+/// Waits quietly until the check would pass, for `wait` at most. Then it checks.
+pub(crate) async fn check_within(
+    options: HealthOptions,
+    scope: Scope,
+    wait: Duration,
+) -> Result<(), Failure> {
+    let (client, (call, _)) = (options.cluster.client()?, probe(&options));
+    let waiting = async {
+        while !would_pass(&client, &call, scope).await {
+            sleep(PAUSE).await;
+        }
+    };
+    if !wait.is_zero() {
+        // If the time is over, the check says what is wrong.
+        let _ = timeout(wait, waiting).await;
+    }
+    check(options, scope).await
+}
+
+async fn would_pass(client: &Client, call: &Call, scope: Scope) -> bool {
+    let answers = join_all(client.endpoints().iter().map(|endpoint| health_of(client, endpoint, call))).await;
+    if !answers.iter().all(|(health, _)| health.healthy) {
+        return false;
+    }
+    let found: Vec<_> = answers.into_iter().filter_map(|(_, status)| status).collect();
+    let is_enough = |health: GroupsHealth| {
+        health.faults().is_empty() && (scope != Scope::WholeCluster || is_whole(&health))
+    };
+    scope == Scope::Endpoints || groups_health(client, &found, CHECK_TIMEOUT).await.is_ok_and(is_enough)
+}
+
+/// What each endpoint is asked, and the words for a yes.
+fn probe(options: &HealthOptions) -> (Call, &'static str) {
+    match options.live {
+        true => (Call::new(Method::GET, wire::HEALTH_PATH), "runs"),
+        false => (Call::new(Method::GET, wire::READY_PATH), "is ready"),
+    }
+}
+
+fn is_whole(health: &GroupsHealth) -> bool {
+    health.verdict == Some(Verdict::Healthy) && health.moving.is_empty() && health.silent.is_empty()
+}
+
 pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Failure> {
     let client = options.cluster.client()?;
-    let (path, healthy_words) = match options.live {
-        true => (wire::HEALTH_PATH, "runs"),
-        false => (wire::READY_PATH, "is ready"),
-    };
-    let call = &Call::new(Method::GET, path);
+    let (call, healthy_words) = &probe(&options);
     let asked = client.endpoints().iter().map(|endpoint| health_of(&client, endpoint, call));
     let mut answers = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
     let (mut unhealthy, mut found) = (0, Vec::new());
@@ -69,6 +109,12 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
         }
     }
     check_one_cluster(&found)?;
+    let healthy = client.endpoints().len() - unhealthy;
+    if healthy > 1 && found.len() < healthy && !options.live {
+        eprintln!(
+            "warning: not all endpoints give their status, which needs credentials; they may be in different clusters"
+        );
+    }
     let groups = match scope {
         Scope::Cluster | Scope::WholeCluster => {
             match settled(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
@@ -181,11 +227,9 @@ fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope) -> Resul
     }
     let mut lasted = health.clone();
     lasted.leaderless = lasting;
-    let is_whole =
-        health.verdict == Some(Verdict::Healthy) && health.moving.is_empty() && health.silent.is_empty();
     match lasted.faults() {
         faults if !faults.is_empty() => Err(faults.join("; ")),
-        _ if scope == Scope::WholeCluster && !is_whole => {
+        _ if scope == Scope::WholeCluster && !is_whole(health) => {
             Err("not all members answer, or not all groups are whole and in their places".to_owned())
         }
         _ => Ok(()),

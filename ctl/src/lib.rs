@@ -42,7 +42,7 @@
 //!
 //! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options.
 //!   [`Program`]: whose commands they are.
-//! - [`serve`]: what programs that run a node share: the list of nodes, the options for TLS and token, the
+//! - [`serve`]: what programs that run a node share: settings, logs, the list of nodes, the options for TLS and token, the
 //!   signals.
 //! - [`client`]: finds the leader, and repeats what may be repeated.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
@@ -56,7 +56,7 @@
 //!   one back.
 //! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the
 //!   version. `require_token`: the token between nodes.
-//! - `backup`: a backup and its restoring; `download` copies it.
+//! - `backup`: a backup and its restoring; `download` copies it. `report`: what a bug report needs.
 //! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run.
 //! - `verdict`: what an answer means for the client. `progress`, `spoken`: a line of progress, and text that
 //!   fits a terminal.
@@ -98,6 +98,7 @@ pub mod progress;
 pub mod recover;
 mod recover_groups;
 mod replace;
+mod report;
 mod require_token;
 pub mod serve;
 #[doc(hidden)]

@@ -1,9 +1,9 @@
 //! What the programs that run a node share. Each has its own command line, and takes from here what fits it.
 //!
 //! ```no_run
-//! use clap::Parser;
+//! use clap::{CommandFactory, Parser};
 //! use openraft_ctl::exit::Failure;
-//! use openraft_ctl::serve::{AccessOptions, ClusterList, Stop, start_failure};
+//! use openraft_ctl::serve::{AccessOptions, ClusterList, Service, Stop, start_failure};
 //! use openraft_node::{App, Node};
 //!
 //! #[derive(Parser)]
@@ -16,10 +16,14 @@
 //!     access: AccessOptions,
 //! }
 //!
-//! async fn serve<A: App>(options: Options) -> Result<(), Failure> {
+//! async fn serve<A: App>() -> Result<(), Failure> {
+//!     let service = Service::parse(Options::command(), "SHOP_", std::env::args_os());
+//!     let options: Options = service.options();
+//!     service.start_logs("info");
 //!     let access = options.access.open()?;
 //!     let mut stop = Stop::listen()?;
 //!     access.reload_on_hangup(&mut stop);
+//!     service.reload_on_hangup(&mut stop);
 //!     let builder = Node::<A>::builder(options.id, "data").cluster(options.cluster.iter());
 //!     let node = access.guard(builder).start().await.map_err(start_failure)?;
 //!     stop.wanted().await;
@@ -27,6 +31,7 @@
 //! }
 //! ```
 //!
+//! - [`Service`]: settings from a file and the environment besides the flags, the logs, and completions.
 //! - [`ClusterList`]: the nodes that form a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
 //! - [`Stop`]: the signals that end the program.
@@ -39,6 +44,8 @@ mod cluster_list;
 mod demo;
 mod failures;
 mod open_files;
+mod service;
+mod settings_file;
 mod signals;
 
 pub use access::{AccessOptions, NodeAccess};
@@ -46,4 +53,5 @@ pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use open_files::make_room_for_connections;
+pub use service::Service;
 pub use signals::Stop;

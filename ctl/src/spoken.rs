@@ -22,9 +22,34 @@ pub fn wrapped(text: &str) -> String {
     out
 }
 
+/// Seconds since 1970 as a date and a time in UTC, in the form of RFC 3339.
+pub(crate) fn utc(seconds: u64) -> String {
+    // 400 years always have 146,097 days.
+    let (mut year, mut day) = (1970 + seconds / 86_400 / 146_097 * 400, seconds / 86_400 % 146_097);
+    let leap_day = |year: u64| {
+        u64::from(year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)))
+    };
+    while day >= 365 + leap_day(year) {
+        (day, year) = (day - 365 - leap_day(year), year + 1);
+    }
+    let (lengths, mut month) = ([31, 28 + leap_day(year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31], 0);
+    while day >= lengths[month] {
+        (day, month) = (day - lengths[month], month + 1);
+    }
+    let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    format!("{year}-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", month + 1, day + 1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dates_are_those_of_the_command_date() {
+        let dates =
+            ["1970-01-01T00:00:00Z", "2000-02-29T23:59:59Z", "2027-01-15T08:00:00Z", "2100-03-01T00:00:00Z"];
+        assert_eq!([0, 951_868_799, 1_800_000_000, 4_107_542_400].map(utc), dates);
+    }
 
     #[test]
     fn long_lines_are_broken_at_spaces_and_words_stay_whole() {

@@ -345,3 +345,68 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     assert!(done(&endpoints, &["member", "remove", "3"]).await.contains("is removed"));
     assert!(failed(&endpoints, &["drain", "3", "--cancel"]).await.contains("no member"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_has_the_last_backup_and_the_events_and_no_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    nodes[0].write(987_654_321_987).await.unwrap();
+    let [file, data] = ["state", "1"].map(|name| dir.path().join(name).display().to_string());
+    let saved: serde_json::Value =
+        serde_json::from_str(&done(&endpoints, &["backup", "--json", &file]).await).unwrap();
+    let taken_at = openraft_node::Backup::open(&file).await.unwrap().taken_at.unwrap();
+    assert!(saved["taken_at"].as_str().unwrap().ends_with('Z'));
+
+    assert!(done(&endpoints, &["backup", "--stale", &file]).await.contains("may lack earlier writes"));
+    let report = done(&format!("{endpoints},127.0.0.1:1"), &["report", "--data", &data]).await;
+    for words in [
+        &format!("raft_backup_timestamp_seconds {taken_at}"),
+        "this node has sent a backup",
+        "leads, in term",
+        &data,
+    ] {
+        assert!(report.contains(words), "{words} is not in {report}");
+    }
+    assert!(!report.contains("987654321987") && report.matches("has sent a backup").count() == 1);
+    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+    assert!(report["nodes"]["127.0.0.1:1"]["status"]["error"].is_string());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_waits_for_a_cluster_that_forms_and_the_doctor_lists_its_entries() {
+    let (dir, mut nodes) = (tempfile::tempdir().unwrap(), Vec::new());
+    let listeners =
+        [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];
+    let list: Vec<_> =
+        (1..).zip(listeners.iter().map(|listener| listener.local_addr().unwrap().to_string())).collect();
+    let mut builders = (1..).zip(listeners).map(|(id, listener)| {
+        Node::<Sum>::builder(id, dir.path().join(id.to_string())).cluster(list.clone()).listener(listener)
+    });
+    nodes.push(builders.next().unwrap().start().await.unwrap());
+    let waiting = done(&list[0].1, &["health", "--cluster", "--strict", "--wait", "50"]);
+    let starting = async {
+        assert!(failed(&list[0].1, &["health", "--wait", "1"]).await.contains("not healthy"));
+        nodes.push(builders.next().unwrap().start().await.unwrap());
+    };
+    assert!(tokio::join!(waiting, starting).0.contains("the cluster is healthy"));
+    nodes[0].write(u64::MAX).await.unwrap();
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+
+    let data = dir.path().join("1").display().to_string();
+    let listed = done("", &["doctor", "--entries", &data]).await;
+    assert!(listed.contains("members voters [{1, 2}]") && listed.matches("write").count() == 1, "{listed}");
+    assert_eq!(done("", &["doctor", "--entries=1..2", "--json", &data]).await.lines().count(), 2);
+    assert!(failed("", &["doctor", "--entries", "--group", "7", &data]).await.contains("no such entries"));
+
+    // The log loses its end.
+    let files = std::fs::read_dir(dir.path().join("1/log")).unwrap().map(|entry| entry.unwrap().path());
+    for (file, mut bytes) in files.map(|file| (file.clone(), std::fs::read(file).unwrap())) {
+        if let Some(at) = bytes.windows(8).position(|bytes| bytes == [0xff; 8]) {
+            bytes[at..].fill(0);
+            std::fs::write(file, bytes).unwrap();
+        }
+    }
+    assert!(failed("", &["doctor", "--entries", &data]).await.contains("entries may be missing"));
+}

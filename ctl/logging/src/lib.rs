@@ -8,9 +8,10 @@
 use std::ffi::OsStr;
 use std::io::IsTerminal;
 
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
 const VARIABLE: &str = "RUST_LOG";
 
@@ -20,8 +21,44 @@ const VARIABLE: &str = "RUST_LOG";
 /// # Panics
 /// If the process logs already, or `otherwise` is not understood.
 pub fn start(otherwise: &str) {
+    start_as(Format::Text, otherwise);
+}
+
+/// How a line of the log looks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Format {
+    /// For people.
+    Text,
+    /// An object with `timestamp`, `level`, `target`, `message` and the event's other fields.
+    Json,
+}
+
+/// Changes the levels of a process that logs.
+#[derive(Clone, Debug)]
+pub struct Levels {
+    filter: reload::Handle<Targets, Registry>,
+    at_start: Targets,
+}
+
+impl Levels {
+    /// From now on, logs what `words` say, in the form of `RUST_LOG`. With `None`, what it logged at the start.
+    ///
+    /// # Errors
+    /// If they are not understood. Then nothing changes.
+    pub fn set(&self, words: Option<&str>) -> Result<(), String> {
+        let chosen = words.map_or_else(|| Ok(self.at_start.clone()), strict_targets)?;
+        self.filter.reload(chosen).map_err(|error| error.to_string())
+    }
+}
+
+/// Like [`start`], in this `format`.
+///
+/// # Panics
+/// Like [`start`].
+pub fn start_as(format: Format, otherwise: &str) -> Levels {
     let usual = || targets(otherwise).expect("a program's own levels are understood");
-    let chosen = match std::env::var_os(VARIABLE) {
+    let at_start = match std::env::var_os(VARIABLE) {
         None => usual(),
         Some(words) => targets(&words.to_string_lossy()).unwrap_or_else(|wrong| {
             eprintln!("{VARIABLE} is ignored: {wrong}; write for example info,openraft_core=debug");
@@ -29,10 +66,37 @@ pub fn start(otherwise: &str) {
         }),
     };
     let colourless = declines_colours(std::env::var_os("NO_COLOR").as_deref());
-    let lines = tracing_subscriber::fmt::layer()
-        .with_ansi(std::io::stderr().is_terminal() && !colourless)
-        .with_writer(std::io::stderr);
-    tracing_subscriber::registry().with(lines).with(chosen).init();
+    let (chosen, filter) = reload::Layer::new(at_start.clone());
+    let (subscriber, lines) = (
+        tracing_subscriber::registry().with(chosen),
+        tracing_subscriber::fmt::layer().with_writer(std::io::stderr),
+    );
+    match format {
+        Format::Text => {
+            subscriber.with(lines.with_ansi(std::io::stderr().is_terminal() && !colourless)).init()
+        }
+        Format::Json => subscriber.with(lines.json().flatten_event(true).with_span_list(false)).init(),
+    }
+    Levels { filter, at_start }
+}
+
+/// Checks words for [`Levels::set`].
+///
+/// # Errors
+/// What is wrong with them.
+pub fn check(words: &str) -> Result<(), String> {
+    strict_targets(words).map(drop)
+}
+
+/// In `RUST_LOG`, a word that is no level is a target. So a misspelled level turns all logging off there.
+fn strict_targets(words: &str) -> Result<Targets, String> {
+    let is_level = |word: &str| !word.trim().is_empty() && word.trim().parse::<LevelFilter>().is_ok();
+    match words.split(',').find(|word| !word.contains('=') && !is_level(word)) {
+        Some(word) => {
+            Err(format!("{word:?} is no level: write for example debug, or info,openraft_core=debug"))
+        }
+        None => targets(words),
+    }
 }
 
 /// Whether `NO_COLOR` turns colours off. According to no-color.org, any value does that is not empty.
@@ -86,5 +150,9 @@ mod tests {
     fn what_is_not_understood_is_told() {
         assert!(targets("openraft_core=loud").unwrap_err().starts_with("\"openraft_core=loud\": "));
         assert!(targets("[write{id=3}]=debug").unwrap_err().contains("only levels and targets"));
+        assert!(
+            super::check("verbose").unwrap_err().contains("is no level")
+                && super::check("warn,a=debug").is_ok()
+        );
     }
 }

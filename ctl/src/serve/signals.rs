@@ -51,6 +51,15 @@ impl Stop {
         }
     }
 
+    /// Like [`reload_on_hangup`](Self::reload_on_hangup), but keeps what SIGHUP does so far.
+    pub(super) fn also_reload_on_hangup(&mut self, reload: impl Fn() + Send + 'static) {
+        let before = self.reload.take();
+        self.reload_on_hangup(move || {
+            before.iter().for_each(|before| before());
+            reload();
+        });
+    }
+
     /// Completes when it is time to stop. May be awaited again after it was dropped unfinished.
     pub async fn wanted(&mut self) {
         let hangup = async {

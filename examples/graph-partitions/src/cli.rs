@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
 use openraft_ctl::input::InputLimit;
-use openraft_ctl::serve::{AccessOptions, Stop, listed_node, start_failure};
+use openraft_ctl::serve::{AccessOptions, Service, Stop, listed_node, start_failure};
 use openraft_node::axum::http::Method;
 use openraft_node::{Config, GroupPlan};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -234,10 +234,11 @@ fn in_query(vertex: &str) -> String {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let Arguments { command } = Arguments::parse();
-    openraft_logs::start("warn,graph_partitions=info,openraft_ctl=info,openraft_node=info");
+    let service = Service::parse(Arguments::command(), "GRAPH_SERVE_", std::env::args_os());
+    let Arguments { command } = service.options();
+    service.start_logs("warn,graph_partitions=info,openraft_ctl=info,openraft_node=info");
     let runtime = tokio::runtime::Runtime::new().expect("the system must allow threads");
-    match runtime.block_on(run(command)) {
+    match runtime.block_on(run(command, &service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("graph: {error}");
@@ -246,7 +247,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(task: Task) -> Result<(), String> {
+async fn run(task: Task, service: &Service) -> Result<(), String> {
     match task {
         Task::Serve {
             id,
@@ -266,6 +267,7 @@ async fn run(task: Task) -> Result<(), String> {
             let mut stop = if stop_with_stdin { stop.with_stdin() } else { stop };
             let access = access.open().map_err(|failure| failure.to_string())?;
             access.reload_on_hangup(&mut stop);
+            service.reload_on_hangup(&mut stop);
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
             let node = builder(id, &data, cluster, join, listen).config(|config| snapshots.apply(config));
             let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::serve::{ClusterList, Stop, start_failure};
+use openraft_ctl::serve::{ClusterList, Service, Stop, start_failure};
 use openraft_ctl::{Commands, Environment, Program};
 use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
 
@@ -58,13 +58,15 @@ enum Cli {
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let cli = Cli::from_arg_matches(&PROGRAM.prepare(Cli::command()).get_matches())
-        .unwrap_or_else(|error| error.exit());
-    openraft_logs::start(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
-    run(cli).await.map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
+    let service = Service::parse(PROGRAM.prepare(Cli::command()), "LOCKS_SERVE_", std::env::args_os());
+    let cli: Cli = service.options();
+    service.start_logs(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
+    run(cli, &service)
+        .await
+        .map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
 }
 
-async fn run(cli: Cli) -> Result<(), Failure> {
+async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let open = |opening: &Opening| Locks::open(opening, 32 << 20);
     let client =
         Client::<Locks>::connect(std::env::var("LOCKS_ENDPOINTS").as_deref().unwrap_or(ENDPOINTS).split(','));
@@ -72,6 +74,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
     let command = match cli {
         Cli::Serve { id, data, cluster, join } => {
             let mut stop = Stop::listen()?;
+            service.reload_on_hangup(&mut stop);
             let builder =
                 Node::builder_on_disk(id, data, open).serve_clients().while_leader(end_expired_locks);
             let builder = match (join, cluster.iter().find(|(listed, _)| *listed == id)) {

@@ -46,6 +46,7 @@ HTTP interface, at the address to listen on. Any node takes any request.
                                 next_after, &after=THAT gives the next page.
   GET /v1/export                All keys and values, as import reads them.
   GET /v1/status                What the node says of itself.
+  GET /                         In a browser: a page that shows the cluster.
   GET /healthz, /readyz         200 if the process runs; if the node can serve.
   POST /v1/snapshot, /v1/transfer-leader, /v1/raise-version
 Errors are JSON: code, message and, where it is known, the leader's address.";

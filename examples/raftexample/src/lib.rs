@@ -23,8 +23,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
-use openraft_ctl::serve::{Stop, cannot_listen, start_failure};
+use clap::CommandFactory;
+use openraft_ctl::serve::{Service, Stop, cannot_listen, start_failure};
 use openraft_node::Node;
 use openraft_node::axum;
 use tokio::net::TcpListener;
@@ -39,9 +39,10 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Runs the program with the arguments of the process.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    let flags = Flags::parse_from(flags::with_two_dashes(std::env::args()));
-    openraft_logs::start("info");
-    match run(&flags).await {
+    let service =
+        Service::parse(Flags::command(), "RAFTEXAMPLE_SERVE_", flags::with_two_dashes(std::env::args()));
+    service.start_logs("info");
+    match run(&service.options(), &service).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Standard error may be closed.
@@ -51,8 +52,9 @@ pub async fn main() -> ExitCode {
     }
 }
 
-async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
+async fn run(flags: &Flags, service: &Service) -> Result<(), Box<dyn Error>> {
     let mut stop = Stop::listen()?;
+    service.reload_on_hangup(&mut stop);
     let own = flags.own_address()?;
     let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
@@ -66,7 +68,7 @@ async fn run(flags: &Flags) -> Result<(), Box<dyn Error>> {
     let listener =
         listener.map_err(|error| format!("--port for clients: {}", cannot_listen(&clients, &error)))?;
     let node = start(flags, own).await?;
-    tracing::info!(%clients, "clients are served");
+    tracing::info!(port = flags.port, "clients are served on all addresses");
     let (end, ended) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
         // Stop too if the sender was dropped.

@@ -7,10 +7,16 @@
 //! - [`http`]: one request on a connection of its own, without the library's client.
 //! - [`wait`]: waiting for a condition, with a limit that only a failing test reaches.
 //! - [`certificates`]: a CA, and the files that it signs. [`files`]: copies of directories.
+//! - [`settings`]: defaults, compared with their page.
 //! - [`log_store_conformance!`]: the conformance suite, for a log store in a directory.
 
 // Real processes and sockets need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "these tests need Linux: they use /proc, /dev/full and many addresses of loopback. `cargo test -p openraft-engine` runs anywhere."
+);
 
 pub mod certificates;
 mod conformance;
@@ -19,4 +25,5 @@ pub mod http;
 pub mod nodes;
 pub mod ports;
 pub mod process;
+pub mod settings;
 pub mod wait;

@@ -106,7 +106,7 @@ fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
     let program = DemoNodes::program()?;
     let program = program.display();
     let addresses = directory.addresses();
-    let (all, second, third) = (addresses.join(","), &addresses[1], &addresses[2]);
+    let (all, first, second, third) = (addresses.join(","), &addresses[0], &addresses[1], &addresses[2]);
     Ok(format!(
         "try, in another terminal:\n  \
          {program} put --endpoints {all} hello world\n  \
@@ -115,6 +115,7 @@ fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
          curl -X PUT http://{second}/v1/kv/city --data-binary Ghent\n  \
          curl http://{third}/v1/kv/city\n  \
          kill -9 PID    (the process id of the leader: another node takes over)\n\
+         open http://{first}/ in a browser to watch the cluster\n\
          Ctrl-C stops all three; run the demo again to continue with the data\n"
     ))
 }

@@ -70,7 +70,11 @@ const USED: &[(&str, &str, &str)] = &[
         "TIME",
         "How often quiet watchers are told the revision, if they ask for that [default: 5s]",
     ),
-    ("log-level", "LEVEL", "debug, info, warn or error. RUST_LOG comes first [default: info]"),
+    (
+        "log-level",
+        "LEVEL",
+        "debug, info, warn or error. In the file, it changes without a restart [default: info]",
+    ),
     ("stop-with-stdin", "", "Stop when the standard input ends"),
 ];
 
@@ -79,7 +83,7 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
     backend-batch-interval backend-batch-limit max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
     grpc-keepalive-timeout !socket-reuse-port !socket-reuse-address raft-read-timeout raft-write-timeout !strict-reconfig-check \
     !pre-vote v2-deprecation discovery-fallback self-signed-cert-validity cipher-suites tls-min-version tls-max-version \
-    auth-token bcrypt-cost auth-token-ttl !enable-pprof metrics logger log-outputs log-format !enable-log-rotation \
+    auth-token bcrypt-cost auth-token-ttl !enable-pprof metrics logger log-outputs !enable-log-rotation \
     log-rotation-config-json proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
     !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners warning-unary-request-duration !enable-distributed-tracing \
     distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate \
@@ -100,7 +104,10 @@ const REFUSED: &[(&str, &str)] = &[
         "cors=* host-whitelist=*",
         "raft-meta does not choose among origins or hosts. It refuses all requests of web pages",
     ),
-    ("config-file", "raft-meta reads no such file. Give its settings as flags or variables"),
+    (
+        "config-file",
+        "raft-meta reads no such file. Give its settings as flags or variables, or in the TOML file of --config",
+    ),
     ("wal-dir", "the log is always in --data-dir"),
     ("!force-new-cluster", "use `raft-meta recover`, which says what may be lost"),
     ("discovery discovery-proxy discovery-srv discovery-srv-name", "name the members in --initial-cluster"),
@@ -165,7 +172,9 @@ pub(super) fn with_two_dashes(arguments: impl Iterator<Item = OsString>) -> impl
         let text = text.trim_start_matches('-');
         let text = text.strip_prefix(EXPERIMENTAL).unwrap_or(text);
         let is_named = |name: &str| text.split('=').next() == Some(name);
-        if is_named("version") || all().any(|flag| is_named(flag.name)) {
+        if ["version", "config", "log-format"].into_iter().any(is_named)
+            || all().any(|flag| is_named(flag.name))
+        {
             format!("--{text}").into()
         } else {
             argument
@@ -194,13 +203,19 @@ impl Flags {
                 unread.insert(name.strip_prefix(EXPERIMENTAL).unwrap_or(&name).to_owned(), (variable, value));
             }
         }
-        let mut flags = Self::default();
+        let (mut flags, has_file) = (Self::default(), matches.try_contains_id("config").unwrap_or(false));
         for Flag { name, is_switch, kind } in all() {
             let given = matches
                 .get_one::<String>(name)
                 .filter(|value| !value.is_empty())
                 .map(|value| (format!("--{name}"), value.clone()));
             let (source, mut value) = match (given, unread.remove(name)) {
+                // It may be from the file, where the operator expects the variable to come first.
+                (Some((_, given)), Some((variable, value))) if has_file && given != value => {
+                    return Err(format!(
+                        "{variable} differs from {name} in --config or the flags: remove one of them"
+                    ));
+                }
                 (Some(given), Some((variable, _))) => {
                     flags.warnings.push(format!("{variable} is ignored, because --{name} is given"));
                     given

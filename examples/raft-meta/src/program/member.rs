@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
-use openraft_ctl::serve::{Stop, cannot_listen, make_room_for_connections, start_failure};
+use openraft_ctl::serve::{Service, Stop, cannot_listen, make_room_for_connections, start_failure};
 use openraft_ctl::status::node_status;
 use openraft_node::adapters::IdentityStore;
 use openraft_node::storage_sled::{SledStore, owner_of};
@@ -24,8 +24,9 @@ use crate::store::Store;
 const PEER_CONNECTIONS: usize = 256;
 const TWIN_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(options: Options) -> Result<(), Failure> {
+pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failure> {
     let mut stop = if options.stops_with_stdin { Stop::listen()?.with_stdin() } else { Stop::listen()? };
+    service.reload_on_hangup(&mut stop);
     refuse_directory_of_etcd(&options.data)?;
     let room = make_room_for_connections();
     let for_peers = PEER_CONNECTIONS.min(room / 2);

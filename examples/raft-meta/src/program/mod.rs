@@ -15,8 +15,9 @@ mod options;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{FromArgMatches, Subcommand};
+use clap::Subcommand;
 use openraft_ctl::exit::Failure;
+use openraft_ctl::serve::Service;
 use openraft_ctl::{Commands, Environment, Program};
 use openraft_node::{Opening, StateOpener};
 
@@ -75,18 +76,19 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
-    let matches = command_line().get_matches_from(flags::with_two_dashes(arguments));
+    let service = Service::parse(command_line(), "RAFT_META_SERVE_", flags::with_two_dashes(arguments));
+    let matches = service.matches();
     if matches.subcommand().is_none() {
         let variables = std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-        let flags = Flags::read(&matches, variables).map_err(Failure::Usage)?;
+        let flags = Flags::read(matches, variables).map_err(Failure::Usage)?;
         let options = Options::of(&flags).map_err(Failure::Usage)?;
-        openraft_logs::start(options.log_level);
+        service.start_logs(options.log_level);
         flags.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        return member::run(options).await;
+        return member::run(options, &service).await;
     }
-    openraft_logs::start("warn");
-    match Tool::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
+    service.start_logs("warn");
+    match service.options() {
         Tool::Demo(options) => demo::run(options).await,
         Tool::Operator(command) => {
             let open = |opening: &Opening| Store::open(opening, Settings::default().cache_bytes, None);

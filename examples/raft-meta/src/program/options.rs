@@ -73,8 +73,11 @@ impl Options {
             flags.parse("listen-peer-urls", address)?.unwrap_or_else(|| "127.0.0.1:2380".to_owned());
         let joins = flags.parse("initial-cluster-state", |text| one_of(text, &["new", "existing"]))?
             == Some("existing");
-        let level = flags
-            .parse("log-level", |text| one_of(text, &["debug", "info", "warn", "error", "panic", "fatal"]))?;
+        let level = flags.parse("log-level", |text| match text.contains('=') {
+            // `Service` sets the levels of targets.
+            true => Ok("info"),
+            false => one_of(text, &["debug", "info", "warn", "error", "panic", "fatal"]),
+        })?;
         let arrival = match (&others, &listed) {
             (Some(_), None) => {
                 Err(format!("--initial-cluster does not have this member, whose --name is {name:?}"))

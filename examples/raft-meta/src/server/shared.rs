@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use openraft_node::{Env, Node, NodeBuilder, NodeTypes, OfApp, Opening};
+use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, Semaphore};
@@ -25,6 +25,13 @@ const WRITING_BYTES: usize = 16 << 20;
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
 /// Members compare their states at every index that is a multiple of this.
 const HASH_EVERY: u64 = 10_000;
+
+fn configure(config: &mut Config) {
+    config.max_proposal_bytes = WRITING_BYTES as u64;
+    config.max_uncommitted_bytes = UNCOMMITTED_BYTES;
+    config.memory_budget_bytes = 256 << 20;
+    config.state_hash_every = Some(HASH_EVERY);
+}
 
 /// What one run of a member keeps beside its store.
 pub struct Shared {
@@ -115,12 +122,7 @@ impl Shared {
         };
         let builder = Node::builder_on_disk(id, directory, open)
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
-        let builder = builder.config(|config| {
-            config.max_proposal_bytes = WRITING_BYTES as u64;
-            config.max_uncommitted_bytes = UNCOMMITTED_BYTES;
-            config.memory_budget_bytes = 256 << 20;
-            config.state_hash_every = Some(HASH_EVERY);
-        });
+        let builder = builder.config(configure);
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::adds_data),
             None => builder,
@@ -210,5 +212,17 @@ impl Observer for Shared {
         for (request, answer) in changes.answers {
             answers.entry(request).and_modify(|place| *place = Some(answer));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_on_settings_has_the_defaults_of_this_program() {
+        let mut config = Config::default();
+        configure(&mut config);
+        openraft_test_support::settings::check_program("raft-meta", &config, &Config::default());
     }
 }

@@ -1,0 +1,93 @@
+//! `doctor --entries`: lists the log of a stopped node.
+
+use std::ops::Range;
+
+use clap::{Arg, ArgMatches, value_parser};
+use openraft_node::{Examination, ListedEntry};
+
+use super::text::damage;
+use crate::exit::Failure;
+use crate::options::DoctorOptions;
+use crate::output::say;
+
+const ENTRIES: &str = "entries";
+const GROUP: &str = "group";
+
+/// The entries that are asked for.
+#[derive(Debug)]
+pub(crate) struct Wanted {
+    group: u64,
+    indexes: Range<u64>,
+}
+
+pub(crate) fn arguments() -> [Arg; 2] {
+    let help =
+        "List the entries of the log instead, without their data: all, or those in --entries=FIRST..LAST";
+    let entries =
+        Arg::new(ENTRIES).long(ENTRIES).value_name("FIRST..LAST").num_args(0..=1).require_equals(true);
+    let group =
+        Arg::new(GROUP).long(GROUP).value_name("NUMBER").value_parser(value_parser!(u64)).requires(ENTRIES);
+    [
+        entries.default_missing_value("..").value_parser(indexes).help(help),
+        group.help("With --entries: the log of this group, not of the group 0"),
+    ]
+}
+
+fn indexes(text: &str) -> Result<Range<u64>, String> {
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    let number =
+        |text: &str, otherwise| if text.is_empty() { Some(otherwise) } else { text.parse::<u64>().ok() };
+    let both = number(first, 0).zip(number(last, u64::MAX)).filter(|(first, last)| first <= last);
+    both.map(|(first, last)| first..last.saturating_add(1))
+        .ok_or_else(|| "write for example 7, 7..20 or 7..".to_owned())
+}
+
+impl Wanted {
+    pub(crate) fn of(matches: &ArgMatches) -> Option<Self> {
+        Some(Self {
+            indexes: matches.get_one::<Range<u64>>(ENTRIES)?.clone(),
+            group: matches.get_one(GROUP).copied().unwrap_or(0),
+        })
+    }
+}
+
+pub(crate) async fn list(options: DoctorOptions, Wanted { group, indexes }: Wanted) -> Result<(), Failure> {
+    let [dir] = &options.dirs[..] else {
+        return Err(Failure::Usage("--entries lists one directory at a time".to_owned()));
+    };
+    let entries =
+        Examination::entries(dir, group, indexes).await.map_err(|error| Failure::error(error.to_string()))?;
+    if entries.is_empty() {
+        return Err(Failure::error(format!(
+            "the log of the group {group} has no such entries; without --entries, doctor says what it has"
+        )));
+    }
+    if !options.output.json {
+        say(format!("{:>10} {:>6} {:>9}  kind\n", "index", "term", "bytes"))?;
+    }
+    for entry @ ListedEntry { index, term, kind, bytes, detail, .. } in &entries {
+        let term = term.map_or("-".to_owned(), |term| term.to_string());
+        options.output.show(
+            entry,
+            format!("{index:>10} {term:>6} {bytes:>9}  {kind} {detail}").trim_end().to_owned() + "\n",
+        )?;
+    }
+    // A log that has lost its end looks whole in the list.
+    let found = Examination::read(dir).await.map_err(|error| Failure::error(error.to_string()))?;
+    match found.is_damaged() {
+        true => Err(Failure::error(format!(
+            "the directory is damaged, so entries may be missing:\n{}",
+            damage(&found).trim_end()
+        ))),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn both_ends_are_included_and_may_be_left_out() {
+        let read = ["7", "7..9", "7..", "..", "9..7", "x"].map(|text| super::indexes(text).ok());
+        assert_eq!(read, [Some(7..8), Some(7..10), Some(7..u64::MAX), Some(0..u64::MAX), None, None]);
+    }
+}

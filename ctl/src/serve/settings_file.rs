@@ -1,0 +1,101 @@
+//! The file of settings: TOML, with the names of the flags.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+
+use toml::{Table, Value};
+
+const MOST_BYTES: u64 = 1 << 20;
+
+/// The values of each setting, by the name of its flag. Only a list has more or fewer than one.
+pub(super) type Settings = BTreeMap<String, Vec<String>>;
+
+pub(super) fn read(path: &Path) -> Result<Settings, String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
+    read.map_err(|error| error.to_string())
+        .and_then(|_| parse(&bytes))
+        .map_err(|reason| format!("{}: {reason}", path.display()))
+}
+
+fn parse(bytes: &[u8]) -> Result<Settings, String> {
+    if bytes.len() as u64 > MOST_BYTES {
+        return Err("it has more than 1 MiB, so it is no file of settings".to_owned());
+    }
+    let text = str::from_utf8(bytes).map_err(|_| "it is not in UTF-8: save it in that encoding")?;
+    let table: Table = text.parse().map_err(|error: toml::de::Error| {
+        // The message would otherwise quote the line, which may be a secret in the wrong file.
+        let line = 1 + bytes[..error.span().map_or(0, |span| span.start)]
+            .iter()
+            .filter(|byte| **byte == b'\n')
+            .count();
+        format!("line {line}: {}. Write lines such as id = 1 and data = \"/var/lib/node\"", error.message())
+    })?;
+    let mut settings = Settings::new();
+    for (name, value) in table {
+        let word = |value: Value| match value {
+            Value::String(text) => Ok(text),
+            Value::Integer(number) => Ok(number.to_string()),
+            Value::Boolean(truth) => Ok(truth.to_string()),
+            other => Err(format!(
+                "{name} is a {}: give text, a whole number, true or false, or a list of those",
+                other.type_str()
+            )),
+        };
+        let values = match value {
+            Value::Array(values) => values.into_iter().map(word).collect::<Result<_, _>>()?,
+            value => vec![word(value)?],
+        };
+        if settings.insert(name.replace('_', "-"), values).is_some() {
+            return Err(format!("it has {name} twice"));
+        }
+    }
+    Ok(settings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "\u{feff}# A node\r\nid = 3\r\ntls_roles = true\r\njoin = [\"a:1\", 'b:2']\r\n";
+
+    #[test]
+    fn a_file_is_read_as_editors_save_it() {
+        let found: Vec<_> = parse(FILE.as_bytes())
+            .unwrap()
+            .into_iter()
+            .map(|(name, values)| format!("{name} {}", values.join(" ")))
+            .collect();
+        assert_eq!(found, ["id 3", "join a:1 b:2", "tls-roles true"]);
+    }
+
+    #[test]
+    fn what_is_wrong_is_named_and_not_quoted() {
+        for (text, words) in [
+            (&b"id = 1\nsecret-token\n"[..], "line 2"),
+            (b"[serve]\nid = 1", "serve is a table"),
+            (b"a_b = 1\na-b = 2", "twice"),
+            (b"\xff\xfei\0d\0", "UTF-8"),
+        ] {
+            let refusal = parse(text).unwrap_err();
+            assert!(refusal.contains(words) && !refusal.contains("secret"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn no_changed_or_cut_file_makes_it_panic() {
+        let mut seed = 1_u64;
+        let mut draw = |end: usize| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) as usize % end
+        };
+        let understood = (0..5_000).filter(|_| {
+            let mut bytes = FILE.as_bytes()[..=draw(FILE.len())].to_vec();
+            let at = draw(bytes.len());
+            bytes[at] = b"\"'[]={}#\n.\\ a1\xc3"[draw(15)];
+            parse(&bytes).is_ok()
+        });
+        assert!((1..5_000).contains(&understood.count()));
+    }
+}
