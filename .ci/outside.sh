@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Uses the packages as authors do who do not work in this repository. A program may depend on the last commit by a git URL:
-# cargo finds the package there. (That it compiles without the rest of the workspace is shown by the walk.) The program of the
-# README also runs with the packages as `cargo package` makes them, without the routes.
+# the program of the README runs that way. It also runs with the packages as `cargo package` makes them, without the routes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -54,7 +53,7 @@ git clone --quiet --bare . "$ground/openraft.git"
 package by-git "git = \"file://$ground/openraft.git\"" ""
 found=$(cd "$ground/by-git" && cargo tree --quiet --prefix none --invert openraft-node)
 [[ $found == "openraft-node "*"openraft.git"* ]] || { echo "outside: by-git found: $found"; exit 1; }
-echo "outside: by-git: ok"
+run by-git
 
 # Without cargo's own check, which builds every program too, and takes a dependency for compiled if its version is the same.
 rm -f "$target"/package/*.crate

@@ -1,5 +1,5 @@
-# Three nodes of raft-kv, for Kubernetes 1.31 or later. Give it an image whose entry point is raft-kv.
-# As it stands, every pod that reaches port 7201 can read and change the data and the members: see docs/access.md.
+# Three nodes of raft-kv, for Kubernetes 1.31 or later, and a backup every night. Give it the image of the Dockerfile.
+# Without kubernetes-tls.yml, every pod that reaches port 7201 can read and change the data and the members.
 apiVersion: v1
 kind: Service
 metadata:
@@ -65,6 +65,7 @@ spec:
         app: raft-kv
     spec:
       terminationGracePeriodSeconds: 30
+      securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -80,8 +81,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          envFrom:
+            - configMapRef: { name: raft-kv-access, optional: true }
           args:
             - serve
+            - --log-format=json
             - --id=$(ID)
             - --data=/data
             - --listen=0.0.0.0:7101
@@ -107,6 +111,10 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - { name: tls, mountPath: /tls, readOnly: true }
+      volumes:
+        - name: tls
+          secret: { secretName: raft-kv-tls, optional: true }
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -125,3 +133,44 @@ spec:
   selector:
     matchLabels:
       app: raft-kv
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: raft-kv-backups
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 20Gi
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: raft-kv-backup
+spec:
+  schedule: "0 3 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          restartPolicy: OnFailure
+          securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
+          containers:
+            - name: backup
+              image: registry.example/raft-kv
+              env:
+                - { name: RAFT_KV_ENDPOINTS, value: "raft-kv-clients:7201" }
+              envFrom:
+                - configMapRef: { name: raft-kv-access, optional: true }
+              # One file for each day of the week. That of last week is replaced only by one that is whole.
+              command: [sh, -c, "exec raft-kv backup /backups/day-`date +%u`.backup"]
+              volumeMounts:
+                - { name: backups, mountPath: /backups }
+                - { name: tls, mountPath: /tls, readOnly: true }
+          volumes:
+            - name: backups
+              persistentVolumeClaim: { claimName: raft-kv-backups }
+            - name: tls
+              secret: { secretName: raft-kv-tls, optional: true }
