@@ -58,8 +58,9 @@ fn replay<T>(path: &str, answers: impl FnOnce(&[Step]) -> (Vec<Value>, T)) -> T 
     rest
 }
 
+/// Each test is written with `fn`, because `planted` looks for that in the sources.
 macro_rules! rules {
-    ($($name:ident,)*) => {
+    ($(fn $name:ident();)*) => {
         const RULES: &[&str] = &[$(stringify!($name)),*];
         $(#[test]
         fn $name() {
@@ -69,22 +70,22 @@ macro_rules! rules {
 }
 
 rules! {
-    only_a_change_of_keys_takes_a_revision,
-    comparisons_see_the_state_before_and_operations_see_each_other,
-    a_missing_key_compares_as_zeros_but_has_no_value,
-    a_branch_writes_no_key_twice,
-    inner_headers_have_the_revision_of_their_moment,
-    the_count_ignores_limit_and_filters,
-    a_sort_target_without_an_order_sorts_only_the_first_keys,
-    an_invalid_request_changes_nothing,
-    an_invalid_read_cancels_the_writes_of_its_transaction,
-    a_compaction_keeps_the_events_of_its_revision,
-    a_watch_begins_with_the_next_revision_or_the_given_one,
-    a_compacted_watch_is_created_and_canceled,
-    the_keys_of_a_lease_go_in_one_revision,
-    a_lock_is_a_transaction_and_a_sorted_range,
-    large_requests_are_refused,
-    an_alarm_for_space_refuses_what_adds_data,
+    fn only_a_change_of_keys_takes_a_revision();
+    fn comparisons_see_the_state_before_and_operations_see_each_other();
+    fn a_missing_key_compares_as_zeros_but_has_no_value();
+    fn a_branch_writes_no_key_twice();
+    fn inner_headers_have_the_revision_of_their_moment();
+    fn the_count_ignores_limit_and_filters();
+    fn a_sort_target_without_an_order_sorts_only_the_first_keys();
+    fn an_invalid_request_changes_nothing();
+    fn an_invalid_read_cancels_the_writes_of_its_transaction();
+    fn a_compaction_keeps_the_events_of_its_revision();
+    fn a_watch_begins_with_the_next_revision_or_the_given_one();
+    fn a_compacted_watch_is_created_and_canceled();
+    fn the_keys_of_a_lease_go_in_one_revision();
+    fn a_lock_is_a_transaction_and_a_sorted_range();
+    fn large_requests_are_refused();
+    fn an_alarm_for_space_refuses_what_adds_data();
 }
 
 const RECORDED_SEEDS: [u64; 3] = [1, 2, 3];
