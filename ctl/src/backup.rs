@@ -82,11 +82,37 @@ pub struct Restored {
 pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> String) -> Result<(), Failure> {
     let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
     let backup = open(file).await?;
-    let mut text = describe(&backup);
+    let name = backup.file.clone();
+    restore_as(options, backup, name, start).await
+}
+
+/// Like [`restore`], for a program that has made `backup` from the [file](RestoreOptions::file) of `options`.
+///
+/// # Errors
+/// If the directory holds something, or cannot be written.
+pub async fn restore_converted(
+    options: RestoreOptions,
+    backup: Backup,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
+    let name = options.file.clone();
+    restore_as(options, backup, name, start).await
+}
+
+/// `name` is what the operator calls the file.
+async fn restore_as(
+    options: RestoreOptions,
+    backup: Backup,
+    name: PathBuf,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
+    let mut shown = backup.clone();
+    shown.file = name;
+    let mut text = describe(&shown);
     if options.data.is_none() {
         text += "The file is intact. With --data, --id and --address it is restored.\n";
     }
-    options.output.show(&BackupSummary::of(&backup), text)?;
+    options.output.show(&BackupSummary::of(&shown), text)?;
     // One is not given without the others.
     let (Some(data), Some(id), Some(address)) = (options.data, options.id, options.address) else {
         return Ok(());

@@ -191,6 +191,18 @@ pub struct RestoreOptions {
     pub(crate) name: Option<String>,
 }
 
+impl RestoreOptions {
+    /// The file to restore.
+    pub fn file(&self) -> &std::path::Path {
+        &self.file
+    }
+
+    /// The directory of the new node. Without one, the file is only checked.
+    pub fn data(&self) -> Option<&std::path::Path> {
+        self.data.as_deref()
+    }
+}
+
 /// The commands of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use openraft_adapters::ClientSession;
 use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
-use openraft_core::{Fatal, Raft};
+use openraft_core::{Fatal, Raft, WriteReply};
 
 use super::shared;
 use super::state::SharedState;
@@ -74,7 +74,25 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        let written = self.node.write(command).await?;
+        self.applied_here(self.node.write(command).await?).await
+    }
+
+    /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`RaftNode::write_in_session`].
+    ///
+    /// # Errors
+    /// Those of both.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the write may still take effect until the next one of the session does.
+    pub async fn write_and_apply_in_session(
+        &self,
+        session: ClientSession,
+        command: A::Command,
+    ) -> Result<A::Reply, WriteError> {
+        self.applied_here(self.node.write_in_session(session, command).await?).await
+    }
+
+    async fn applied_here(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
         tokio::select! {
             biased;
             _ = self.state.gauges().reaches(written.log_id.index) => {}

@@ -108,6 +108,18 @@ impl<A: Protocol> Node<A> {
         self.own.write_and_apply(command).await
     }
 
+    /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`Group::write_and_apply_in_session`].
+    ///
+    /// # Errors
+    /// Like [`Group::write_and_apply_in_session`].
+    pub async fn write_and_apply_in_session(
+        &self,
+        session: ClientSession,
+        command: A::Command,
+    ) -> Result<A::Reply, WriteError> {
+        self.own.write_and_apply_in_session(session, command).await
+    }
+
     /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
     /// Every node can do this.
     ///

@@ -2,10 +2,13 @@
 //!
 //! `take` gets the backup of one replica, and `format` has its bytes. `gather` gets those of all groups, and `bundle`
 //! has them in one file. `restore` makes a store from it, which `target` puts into the node's directory.
+//! `make` writes one without a cluster.
 
 pub(crate) mod bundle;
 pub(crate) mod format;
 mod gather;
+#[cfg(feature = "sled")]
+mod make;
 #[cfg(feature = "sled")]
 mod restore;
 mod take;
