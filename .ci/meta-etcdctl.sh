@@ -43,7 +43,7 @@ now mentions "(started.*){3}" ctl member list
 now mentions "(is healthy.*){3}" ctl endpoint health --cluster
 now mentions "3\.5\.30" ctl endpoint status
 now prints "" ctl alarm list
-now mentions Unimplemented ctl auth enable
+now mentions "(Finished defragmenting.*){3}" ctl defrag
 heir=$(($(leader) % 3 + 1))
 now mentions "Leadership transferred" ctl move-leader "$(ctl member list | grep ", m$heir," | cut -d, -f1)"
 within 30 prints $heir leader
@@ -67,4 +67,34 @@ stop INT holder
 within 30 mentions door/ cat "$dir/waiter"
 stop KILL renewer
 within 60 prints "$seen DELETE city/3" cat "$dir/watcher"
+
+say "users, a snapshot, and TLS on the member that is restored from it"
+stop KILL watcher waiter
+for step in "user add root:secret" "user grant-role root root" "user add ada:word" "role add cities" "user grant-role ada cities" \
+    "role grant-permission --prefix cities read city/" "auth enable"; do
+    read -ra words <<<"$step"
+    now ctl "${words[@]}"
+done
+now prints 3 values --user ada:word city/1
+now mentions "permission denied" ctl --user ada:word put city/1 Lima
+now mentions "permission denied" ctl --user ada:word watch door
+endpoints=http://$host:7611
+now ctl --user root:secret snapshot save "$dir/saved"
+stop KILL 1 2 3
+now "$meta" restore "$dir/saved" --bump-revision 1000 --data "$dir/4" --id 1 --address "$host:7624"
+certificate() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj "/CN=$1" -keyout "$dir/$1.key" -out "$dir/$1.pem" "${@:2}"
+}
+now certificate ca
+for name in member ada; do
+    now certificate $name -CA "$dir/ca.pem" -CAkey "$dir/ca.key" -addext basicConstraints=CA:FALSE -addext "subjectAltName=IP:$host"
+done
+endpoints=https://$host:7614
+env -i "$meta" --data-dir "$dir/4" --listen-peer-urls "http://$host:7624" --listen-client-urls "$endpoints" --client-cert-auth \
+    --cert-file "$dir/member.pem" --key-file "$dir/member.key" --trusted-ca-file "$dir/ca.pem" </dev/null >"$dir/4.log" 2>&1 &
+pids[4]=$!
+etcdctl+=(--cacert "$dir/ca.pem" --cert "$dir/ada.pem" --key "$dir/ada.key")
+within 60 prints 3 values city/1
+now mentions "permission denied" ctl put city/1 Lima
+now mentions "has been compacted" values city/1 --rev 1000
 say "all is as etcdctl expects"

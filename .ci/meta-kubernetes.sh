@@ -4,31 +4,11 @@
 # Usage: meta-kubernetes.sh RAFT_META DIRECTORY_OF_KUBERNETES WATCH_CACHE
 # With a WATCH_CACHE of `false`, each list and watch reaches the members.
 set -euo pipefail
-meta=$1 bin=$2 cache=$3
+meta=$1 bin=$2 cache=$3 compacts_every=15s
 # shellcheck source=.ci/meta-members.sh
 . "$(dirname "$0")/meta-members.sh"
-
-api=https://$host:7643 token=$(openssl rand -hex 12)
-openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=api -addext "subjectAltName=IP:$host" \
-    -keyout "$dir/key" -out "$dir/cert" 2>/dev/null
-echo "$token,tester,tester" >"$dir/users"
-# With an empty environment, neither program finds another cluster.
-kubectl=(env -i HOME="$dir" "$bin/kubectl" --server "$api" --certificate-authority "$dir/cert" --token "$token")
-
-start_api() {
-    env -i "$bin/kube-apiserver" --etcd-servers "$endpoints" --watch-cache="$cache" --etcd-compaction-interval 15s --event-ttl 3s \
-        --bind-address "$host" --advertise-address "$host" --secure-port 7643 --endpoint-reconciler-type none \
-        --tls-cert-file "$dir/cert" --tls-private-key-file "$dir/key" --token-auth-file "$dir/users" \
-        --service-account-issuer "$api" --service-account-key-file "$dir/key" --service-account-signing-key-file "$dir/key" \
-        --service-cluster-ip-range 127.255.0.0/24 >>"$dir/api.log" 2>&1 &
-    pids[api]=$!
-    within 180 prints ok k get --raw /readyz
-    within 60 k get namespace default
-}
-
-k() {
-    "${kubectl[@]}" --request-timeout 30s "$@"
-}
+# shellcheck source=.ci/meta-apiserver.sh
+. "$(dirname "$0")/meta-apiserver.sh"
 
 # Prints the HTTP status of the creation of a config map.
 create() {

@@ -1,5 +1,7 @@
 //! This program's decoders as plain functions, for property tests and fuzzing: see `openraft_adapters::fuzzing`.
 
+use std::io::Cursor;
+
 use bytes::Bytes;
 use openraft_node::adapters::fuzzing::{Cut, Decoder};
 use prost::Message;
@@ -8,11 +10,11 @@ use crate::api::{
     AlarmRequest, CompactionRequest, Json, LeaseGrantRequest, LeaseTimeToLiveRequest, RequestOp,
     WatchRequest, check,
 };
-use crate::server::{Encoded, Objects};
-use crate::store::{Action, Command, read_rows, write_rows};
+use crate::server::{Encoded, Objects, Token, common_name};
+use crate::store::{Action, Command, Import, fnv, read_rows, write_rows};
 
 /// The decoders of this crate.
-pub const DECODERS: &[Decoder] = &[PROTOBUF, JSON, SNAPSHOT, FLAGS];
+pub const DECODERS: &[Decoder] = &[PROTOBUF, JSON, SNAPSHOT, FLAGS, IDENTITY, IMPORT];
 
 /// A letter for the type of each request, and its JSON form.
 const REQUESTS: [(u8, &str); 6] = [
@@ -142,3 +144,71 @@ const FLAGS: Decoder = Decoder {
     memory_base: 2 << 20,
     memory_per_byte: 400,
 };
+
+const IDENTITY: Decoder = Decoder {
+    name: "meta_identity",
+    decode: |input| match input.split_first() {
+        Some((b't', token)) => Ok([b"t", Token::parse(token).ok_or("no token")?.text().as_bytes()].concat()),
+        Some((b'n', subject)) => common_name(subject).map(|_| input.to_vec()).ok_or("no name".to_owned()),
+        _ => Err("neither".to_owned()),
+    },
+    seeds: || {
+        let subject =
+            b"n\x31\x0a\x30\x08\x06\x03\x55\x04\x0a\x0c\x01o\x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x13\x03ada";
+        vec![b"tCgNhZGEQBw.c2lnbmF0dXJl".to_vec(), subject.to_vec()]
+    },
+    guarded: false,
+    cut: Cut::Anything,
+    memory_base: 16 << 10,
+    memory_per_byte: 20,
+};
+
+/// The pages of a database, behind the check of its SHA-256.
+const IMPORT: Decoder = Decoder {
+    name: "meta_import",
+    decode: |input| {
+        let read = || {
+            Import::open(Cursor::new(input), input.len() as u64)?.write(Bytes::new(), &mut std::io::sink())
+        };
+        read().map(|_| input.to_vec()).map_err(|error| error.to_string())
+    },
+    seeds: || vec![small_database()],
+    guarded: false,
+    cut: Cut::Refused,
+    memory_base: 64 << 10,
+    memory_per_byte: 200,
+};
+
+/// Six pages of 128 bytes: two that name the root, the root, and a branch with two leaves.
+fn small_database() -> Vec<u8> {
+    let page = |id: u64, kind: u16, count: u16, body: &[u8]| {
+        [&id.to_le_bytes()[..], &kind.to_le_bytes(), &count.to_le_bytes(), &[0; 4], body].concat()
+    };
+    let leaf = |id, elements: &[(&[u8], &[u8])]| {
+        let (mut heads, mut content) = (Vec::new(), Vec::new());
+        for (number, (key, value)) in elements.iter().enumerate() {
+            let distance = 16 * (elements.len() - number) + content.len();
+            heads.extend(
+                [0, distance, key.len(), value.len()]
+                    .into_iter()
+                    .flat_map(|field| (field as u32).to_le_bytes()),
+            );
+            content.extend([*key, *value].concat());
+        }
+        page(id, 2, elements.len() as u16, &[heads, content].concat())
+    };
+    let meta = |id| {
+        let fields = [2 << 32 | 0xED0C_DAED, 128, 2, 0, 0, 6, id].map(u64::to_le_bytes).concat();
+        page(id, 4, 0, &[&fields[..], &fnv(&fields).to_le_bytes()].concat())
+    };
+    let inline = [&[0; 16][..], &leaf(0, &[])].concat();
+    let pages = [
+        meta(0),
+        meta(1),
+        leaf(2, &[(b"key", &3_u128.to_le_bytes()), (b"meta", &inline)]),
+        page(3, 1, 2, &[0_u64, 4, 0, 5].map(u64::to_le_bytes).concat()),
+        leaf(4, &[(b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0", b"\x0a\x01a\x10\x02\x18\x02\x20\x01")]),
+        leaf(5, &[(b"\0\0\0\0\0\0\0\x03_\0\0\0\0\0\0\0\0t", b"\x0a\x01a")]),
+    ];
+    pages.into_iter().flat_map(|page| page.into_iter().chain([0; 128]).take(128)).collect()
+}

@@ -5,9 +5,9 @@
 //! Each module knows only those above it.
 //!
 //! - [`api`]: the messages, their JSON form, their errors, and which requests are well-formed.
-//! - [`store`]: revisions, transactions and leases in redb. It is deterministic, and has no clock and no tasks.
+//! - [`store`]: revisions, transactions, leases and users in redb. It is deterministic, and has no clock and no tasks.
 //! - [`server`]: the calls, watches and the deadlines of leases, and the port on which clients reach them.
-//! - [`program`]: etcd's flags, the process of a member, and the demo.
+//! - [`program`]: etcd's flags, the process of a member, the import, and the demo.
 
 pub mod api;
 #[cfg(feature = "fuzzing")]

@@ -8,7 +8,7 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 11] = [
+pub const WALKED: [&str; 12] = [
     "README.md",
     "docs/getting-started.md",
     "docs/operating.md",
@@ -20,6 +20,7 @@ pub const WALKED: [&str; 11] = [
     "examples/graph-partitions/README.md",
     "examples/lock-service/README.md",
     "examples/raft-meta/README.md",
+    "examples/raft-meta/MOVING.md",
 ];
 
 /// Pages with blocks that are not walked, and why not.

@@ -1,5 +1,7 @@
 //! The messages about members and their health.
 
+use bytes::Bytes;
+
 use super::ResponseHeader;
 
 enumerations! {
@@ -30,6 +32,32 @@ messages! {
     MemberListRequest {
         /// The node asks the leader first.
         #[prost(bool, tag = "1")] linearizable: bool,
+    }
+
+    /// Adds a member that does not run yet.
+    MemberAddRequest {
+        /// Its one URL for peers.
+        #[prost(string, repeated, tag = "1")] peer_urls: Vec<String> = "peerURLs",
+        /// It gets no vote until it is promoted.
+        #[prost(bool, tag = "2")] is_learner: bool = "isLearner",
+    }
+
+    /// The member may be started.
+    MemberAddResponse {
+        /// Who answers.
+        #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
+        /// The new one.
+        #[prost(message, optional, tag = "2")] member: Option<Member>,
+        /// All, with the new one.
+        #[prost(message, repeated, tag = "3")] members: Vec<Member>,
+    }
+
+    /// Names a member to remove or to promote, or gives it another URL.
+    MemberChangeRequest {
+        /// The member.
+        #[prost(uint64, tag = "1")] id: u64 = "ID",
+        /// Its new URL for peers.
+        #[prost(string, repeated, tag = "2")] peer_urls: Vec<String> = "peerURLs",
     }
 
     /// The members.
@@ -94,6 +122,30 @@ messages! {
     MoveLeaderRequest {
         /// The voter that should lead.
         #[prost(uint64, tag = "1")] target_id: u64 = "targetID",
+    }
+
+    /// Asks for a hash of the keys and their history.
+    HashKvRequest {
+        /// Up to this revision, if it is positive.
+        #[prost(int64, tag = "1")] revision: i64,
+    }
+
+    /// Members with the same `compact_revision` have the same hash. It is not that of etcd.
+    HashKvResponse {
+        /// Who answers, and at which revision.
+        #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
+        /// The hash.
+        #[prost(uint32, tag = "2")] hash: u32,
+        /// The oldest revision in it, or -1.
+        #[prost(int64, tag = "3")] compact_revision: i64,
+    }
+
+    /// A piece of a backup.
+    SnapshotResponse {
+        /// Always 0: the length is not known in advance.
+        #[prost(uint64, tag = "2")] remaining_bytes: u64,
+        /// Its bytes.
+        #[prost(bytes = "bytes", tag = "3")] blob: Bytes,
     }
 
     /// The answer to gRPC's own check of health.

@@ -47,6 +47,28 @@ errors! {
     TOO_MANY_REQUESTS: ResourceExhausted, "too many requests";
     NO_SPACE: ResourceExhausted, "mvcc: database space exceeded";
     CORRUPT: DataLoss, "corrupt cluster";
+    MEMBER_NOT_FOUND: NotFound, "member not found";
+    BAD_URLS: InvalidArgument, "given member URLs are invalid";
+    URL_EXISTS: FailedPrecondition, "Peer URLs already exists";
+    NOT_A_LEARNER: FailedPrecondition, "can only promote a learner member";
+    LEARNER_NOT_READY: FailedPrecondition, "can only promote a learner member which is in sync with leader";
+    TOO_FEW_MEMBERS: FailedPrecondition, "re-configuration failed due to not enough started members";
+    NO_ROOT_USER: FailedPrecondition, "root user does not exist";
+    NO_ROOT_ROLE: FailedPrecondition, "root user does not have root role";
+    USER_EMPTY: InvalidArgument, "user name is empty";
+    USER_EXISTS: FailedPrecondition, "user name already exists";
+    USER_NOT_FOUND: FailedPrecondition, "user name not found";
+    ROLE_EMPTY: InvalidArgument, "role name is empty";
+    ROLE_EXISTS: FailedPrecondition, "role name already exists";
+    ROLE_NOT_FOUND: FailedPrecondition, "role name not found";
+    ROLE_NOT_GRANTED: FailedPrecondition, "role is not granted to the user";
+    PERMISSION_NOT_GIVEN: InvalidArgument, "permission not given";
+    PERMISSION_NOT_GRANTED: FailedPrecondition, "permission is not granted to the role";
+    PERMISSION_DENIED: PermissionDenied, "permission denied";
+    AUTH_FAILED: InvalidArgument, "authentication failed, invalid user ID or password";
+    AUTH_NOT_ENABLED: FailedPrecondition, "authentication is not enabled";
+    INVALID_TOKEN: Unauthenticated, "invalid auth token";
+    INVALID_AUTH_MANAGEMENT: InvalidArgument, "invalid auth management";
 }
 
 impl Error {

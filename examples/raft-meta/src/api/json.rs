@@ -1,6 +1,6 @@
 //! The JSON form of messages, and the macros that declare a message with both of its forms.
 //!
-//! Numbers are strings, bytes are base64, enumerations are names, and defaults are left out. Input may also have plain
+//! Numbers of 64 bits are strings, bytes are base64, enumerations are names, and defaults are left out. Input may also have plain
 //! numbers, names in camel case, `null`, and unknown fields.
 
 use std::fmt::Write;
@@ -184,6 +184,17 @@ numbers!(i64, u64);
 fn whole(number: &serde_json::Number) -> Option<i128> {
     let exact = || number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 2_f64.powi(53));
     number.as_i128().or_else(|| exact().map(|float| float as i128))
+}
+
+/// It is exact as a number of JavaScript, so it needs no quotes.
+impl Json for u32 {
+    fn write_json(&self, out: &mut String) {
+        out.push_str(&self.to_string());
+    }
+
+    fn from_json(value: Value) -> Result<Self, String> {
+        u64::from_json(value)?.try_into().map_err(|_| "a number of 32 bits is expected".to_owned())
+    }
 }
 
 impl Json for bool {

@@ -204,7 +204,7 @@ messages! {
         #[prost(bool, tag = "2")] physical: bool,
     }
 
-    /// The answer to a compaction and to the revocation of a lease.
+    /// The answer to each call that has nothing else to say.
     HeaderOnly {
         /// Who answers, and at which revision.
         #[prost(message, optional, tag = "1")] header: Option<ResponseHeader>,
@@ -269,6 +269,16 @@ impl RangeRequest {
     /// The keys that it reads.
     pub fn span(&self) -> Span {
         Span::new(&self.key, &self.range_end)
+    }
+
+    /// Its limit.
+    pub fn most_keys(&self) -> usize {
+        usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Whether its answer needs no sorting.
+    pub fn is_in_key_order(&self) -> bool {
+        self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend
     }
 }
 

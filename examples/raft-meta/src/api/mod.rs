@@ -2,7 +2,7 @@
 //!
 //! # Layout
 //!
-//! - `kv`, `watch`, `lease`, `cluster`: the messages. They are written with the macros of `json`, which also give
+//! - `kv`, `watch`, `lease`, `cluster`, `auth`, `lock`: the messages. They are written with the macros of `json`, which also give
 //!   them their JSON form.
 //! - `error`: the errors, whose texts clients compare.
 //! - `check`: what is refused without a look at the store.
@@ -11,20 +11,24 @@
 #[macro_use]
 mod json;
 
+mod auth;
 mod check;
 mod cluster;
 mod error;
 mod kv;
 mod lease;
+mod lock;
 mod span;
 mod watch;
 
+pub use auth::*;
 pub use check::{MAX_NESTING, check};
 pub use cluster::*;
 pub use error::Error;
 pub use json::Json;
 pub use kv::*;
 pub use lease::*;
+pub use lock::*;
 pub use span::Span;
 pub use watch::*;
 

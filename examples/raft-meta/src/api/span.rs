@@ -16,6 +16,19 @@ impl Span {
         Self { start: key.clone(), end: range_end.clone() }
     }
 
+    /// One key.
+    pub fn of(key: Bytes) -> Self {
+        Self { start: key, end: Bytes::new() }
+    }
+
+    /// The least key behind it, if there is one.
+    pub fn end(&self) -> Option<Bytes> {
+        match self.is_single() {
+            true => Some([&self.start[..], &[0]].concat().into()),
+            false => (!self.is_open()).then(|| self.end.clone()),
+        }
+    }
+
     /// The least key that it can have.
     pub fn start(&self) -> &Bytes {
         &self.start

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
 
-/// The flags that are used: name, the name of the value, and the help.
+/// The flags that are used: name, the name of the value unless it needs none, and the help.
 const USED: &[(&str, &str, &str)] = &[
     ("name", "NAME", "This member's name [default: default]"),
     ("data-dir", "DIRECTORY", "Where it keeps its data [default: NAME.etcd]"),
@@ -42,6 +42,35 @@ const USED: &[(&str, &str, &str)] = &[
         "TOKEN",
         "The cluster's name. Members of different clusters refuse each other [default: etcd-cluster]",
     ),
+    (
+        "cert-file",
+        "FILE",
+        "The certificate for the URLs of clients that begin with https, in PEM. Changed files are used within ten seconds",
+    ),
+    ("key-file", "FILE", "Its private key"),
+    ("trusted-ca-file", "FILE", "Clients must show a certificate that a CA in this file has signed"),
+    ("client-cert-auth", "", "The common name of such a certificate is the client's user"),
+    ("client-crl-file", "FILE", "The certificates of clients that are revoked"),
+    (
+        "tls-min-version",
+        "VERSION",
+        "TLS1.2 or TLS1.3, for clients. Peers always use TLS1.3 [default: TLS1.2]",
+    ),
+    ("tls-max-version", "VERSION", "The same [default: TLS1.3]"),
+    (
+        "peer-cert-file",
+        "FILE",
+        "The certificate for a peer URL that begins with https. It must serve for servers and for clients",
+    ),
+    ("peer-key-file", "FILE", "Its private key"),
+    (
+        "peer-trusted-ca-file",
+        "FILE",
+        "Members and operators must show a certificate that a CA in this file has signed",
+    ),
+    ("peer-client-cert-auth", "", "Always so with https"),
+    ("auth-token-ttl", "SECONDS", "A token ends when it was not used for this long [default: 300]"),
+    ("bcrypt-cost", "COST", "For hashing new passwords, from 4 to 31 [default: 10]"),
     ("heartbeat-interval", "MILLISECONDS", "The time between two heartbeats [default: 100]"),
     (
         "election-timeout",
@@ -75,15 +104,16 @@ const USED: &[(&str, &str, &str)] = &[
         "LEVEL",
         "debug, info, warn or error. In the file, it changes without a restart [default: info]",
     ),
-    ("stop-with-stdin", "", "Stop when the standard input ends"),
+    // For the demo.
+    ("stop-with-stdin", "", ""),
 ];
 
 /// The flags that tune etcd, or its logs, or turn on what is always on here. A `!` marks those that need no value.
 const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-tick-advance backend-bbolt-freelist-type \
     backend-batch-interval backend-batch-limit max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
     grpc-keepalive-timeout !socket-reuse-port !socket-reuse-address raft-read-timeout raft-write-timeout !strict-reconfig-check \
-    !pre-vote v2-deprecation discovery-fallback self-signed-cert-validity cipher-suites tls-min-version tls-max-version \
-    auth-token bcrypt-cost auth-token-ttl !enable-pprof metrics logger log-outputs !enable-log-rotation \
+    !pre-vote v2-deprecation discovery-fallback self-signed-cert-validity cipher-suites \
+    auth-token !enable-pprof metrics logger log-outputs !enable-log-rotation \
     log-rotation-config-json proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
     !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners warning-unary-request-duration !enable-distributed-tracing \
     distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate \
@@ -94,11 +124,14 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
 
 /// The flags that would change safety or meaning, and why they are refused. After `=` stands the value that changes nothing.
 const REFUSED: &[(&str, &str)] = &[
+    ("!auto-tls !peer-auto-tls", "raft-meta makes no certificates. docs/tls.md shows how to make them"),
     (
-        "cert-file key-file !client-cert-auth client-cert-file client-key-file client-crl-file client-cert-allowed-hostname \
-         trusted-ca-file !auto-tls peer-cert-file peer-key-file !peer-client-cert-auth peer-trusted-ca-file peer-cert-allowed-cn \
-         peer-cert-allowed-hostname !peer-auto-tls peer-client-cert-file peer-client-key-file peer-crl-file",
-        "raft-meta has no TLS, and would serve everybody in plain text",
+        "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname peer-crl-file",
+        "raft-meta would accept these certificates whatever their names are. Give them a CA of their own",
+    ),
+    (
+        "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
+        "a member connects with --peer-cert-file",
     ),
     (
         "cors=* host-whitelist=*",
@@ -160,6 +193,7 @@ pub(super) fn declare(command: Command) -> Command {
         };
         match kind {
             Kind::Used { value, help } if !is_switch => argument.value_name(value).help(help),
+            Kind::Used { help, .. } if !help.is_empty() => argument.value_name("BOOL").help(help),
             _ => argument.hide(true),
         }
     }))

@@ -5,12 +5,14 @@
 //! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
 //! - `options`: what the used ones mean.
 //! - `member`: the process of a member. `demo`: three of them.
+//! - `restore`: a new cluster from a backup, or from a snapshot of etcd.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
 mod demo;
 mod flags;
 mod member;
 mod options;
+mod restore;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -38,14 +40,7 @@ const PROGRAM: Program = Program {
         tls_ca: "RAFT_META_TLS_CA",
         token_file: "RAFT_META_TOKEN_FILE",
     },
-    start: |node| {
-        let (data, address) = (node.data.display(), &node.address);
-        format!(
-            "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n\
-             and the others on empty directories, with --initial-cluster-state existing.\n\
-             Revisions have gone back: restart every client that watches or keeps a cache.\n"
-        )
-    },
+    start: restore::how_to_start,
 };
 
 #[derive(Subcommand)]
@@ -66,7 +61,7 @@ fn command_line() -> clap::Command {
         .version(env!("CARGO_PKG_VERSION"))
         .long_version(Box::leak(format!("{}\netcd Version: {ETCD_VERSION}", env!("CARGO_PKG_VERSION")).into_boxed_str()) as &str)
         .args_conflicts_with_subcommands(true);
-    PROGRAM.prepare(command)
+    PROGRAM.prepare(restore::declare(command))
 }
 
 /// Runs the program with the arguments and the environment of this process.
@@ -88,6 +83,9 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
         return member::run(options, &service).await;
     }
     service.start_logs("warn");
+    if let Some((name @ ("restore" | "import"), matches)) = matches.subcommand() {
+        return restore::run(name == "import", matches).await;
+    }
     match service.options() {
         Tool::Demo(options) => demo::run(options).await,
         Tool::Operator(command) => {

@@ -4,18 +4,23 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use openraft_node::axum::http::Uri;
+use openraft_node::TlsFiles;
 use sha2::{Digest, Sha256};
 
 use super::Flags;
-use crate::server::{Offer, Retention, Settings};
+use crate::server::{Offer, Retention, Settings, TlsSettings, Url};
+
+/// The name of a cluster that was given none.
+pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
 
 /// How a member runs. Addresses are `host:port`.
 #[derive(Debug)]
 pub(crate) struct Options {
     pub(super) settings: Settings,
     pub(super) data: PathBuf,
-    pub(super) ports: Vec<(String, Offer)>,
+    pub(super) ports: Vec<(Url, Offer)>,
+    pub(super) client_tls: Option<TlsSettings>,
+    pub(super) peer_tls: Option<TlsFiles>,
     pub(super) listen_peers: String,
     pub(super) peer_address: String,
     /// The names and addresses of the other members.
@@ -45,32 +50,31 @@ pub fn member_id(name: &str, token: &str) -> u64 {
 impl Options {
     pub(super) fn of(flags: &Flags) -> Result<Self, String> {
         let name = flags.text("name").unwrap_or("default");
-        let clients = flags
-            .parse("listen-client-urls", addresses)?
-            .unwrap_or_else(|| vec!["127.0.0.1:2379".to_owned()]);
-        let client_urls = flags.parse("advertise-client-urls", addresses)?.unwrap_or_else(|| clients.clone());
-        let further = |flag| flags.parse(flag, addresses).map(Option::unwrap_or_default);
+        let usual = |address: &str| Url { is_tls: false, address: address.to_owned() };
+        let clients =
+            flags.parse("listen-client-urls", urls)?.unwrap_or_else(|| vec![usual("127.0.0.1:2379")]);
+        let client_urls = flags.parse("advertise-client-urls", urls)?.unwrap_or_else(|| clients.clone());
+        let further = |flag| flags.parse(flag, urls).map(Option::unwrap_or_default);
         let ports = clients
             .into_iter()
             .chain(further("listen-client-http-urls")?)
-            .map(|address| (address, Offer::Everything));
-        let ports =
-            ports.chain(further("listen-metrics-urls")?.into_iter().map(|address| (address, Offer::Probes)));
+            .map(|url| (url, Offer::Everything));
+        let ports: Vec<_> = ports
+            .chain(further("listen-metrics-urls")?.into_iter().map(|url| (url, Offer::Probes)))
+            .collect();
 
         let mut others = flags.parse("initial-cluster", members)?;
         let listed = others
             .as_mut()
             .and_then(|list| Some(list.remove(list.iter().position(|(listed, _)| listed == name)?).1));
-        let advertised = flags.parse("initial-advertise-peer-urls", address)?;
-        if let Some((listed, advertised)) =
-            listed.as_ref().zip(advertised.as_ref()).filter(|(one, other)| one != other)
-        {
+        let advertised = flags.parse("initial-advertise-peer-urls", url)?;
+        let listen_peers = flags.parse("listen-peer-urls", url)?.unwrap_or_else(|| usual("127.0.0.1:2380"));
+        let of_peers = others.iter().flatten().map(|(_, url)| url).chain(&listed).chain(&advertised);
+        if let Some(other) = of_peers.into_iter().find(|url| url.is_tls != listen_peers.is_tls) {
             return Err(format!(
-                "--initial-cluster has {name} at {listed}, but --initial-advertise-peer-urls says {advertised}"
+                "{other} does not fit --listen-peer-urls {listen_peers}: all members use https for their peers, or none"
             ));
         }
-        let listen_peers =
-            flags.parse("listen-peer-urls", address)?.unwrap_or_else(|| "127.0.0.1:2380".to_owned());
         let joins = flags.parse("initial-cluster-state", |text| one_of(text, &["new", "existing"]))?
             == Some("existing");
         let level = flags.parse("log-level", |text| match text.contains('=') {
@@ -82,19 +86,29 @@ impl Options {
             (Some(_), None) => {
                 Err(format!("--initial-cluster does not have this member, whose --name is {name:?}"))
             }
+            // After `etcdctl member update`, the list is out of date.
+            (_, Some(listed))
+                if let Some(advertised) = advertised.as_ref().filter(|advertised| *advertised != listed) =>
+            {
+                Err(format!(
+                    "--initial-cluster has {name} at {listed}, but --initial-advertise-peer-urls says {advertised}"
+                ))
+            }
             _ if !joins => Ok(Arrival::Forms),
             (Some(others), _) if !others.is_empty() => Ok(Arrival::Joins),
             _ => Err("to join an existing cluster, --initial-cluster must name a member of it".to_owned()),
         };
         Ok(Self {
-            settings: settings(flags, name, &client_urls)?,
+            settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, &client_urls)? },
             data: flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned).into(),
-            ports: ports.collect(),
-            peer_address: listed.or(advertised).unwrap_or_else(|| listen_peers.clone()),
-            listen_peers,
-            others: others.unwrap_or_default(),
+            client_tls: client_tls(flags, ports.iter().any(|(url, _)| url.is_tls))?,
+            peer_tls: peer_tls(flags, listen_peers.is_tls)?,
+            ports,
+            peer_address: advertised.or(listed).unwrap_or_else(|| listen_peers.clone()).address,
+            listen_peers: listen_peers.address,
+            others: others.into_iter().flatten().map(|(name, url)| (name, url.address)).collect(),
             arrival,
-            token: flags.text("initial-cluster-token").unwrap_or("etcd-cluster").to_owned(),
+            token: flags.text("initial-cluster-token").unwrap_or(USUAL_TOKEN).to_owned(),
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
             log_level: level
@@ -104,7 +118,49 @@ impl Options {
     }
 }
 
-fn settings(flags: &Flags, name: &str, client_addresses: &[String]) -> Result<Settings, String> {
+/// An operator who gives one of these believes that the port is protected.
+fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(), String> {
+    let given = names.iter().find(|name| flags.text(name).is_some_and(|value| value != "false"));
+    given.map_or(Ok(()), |name| Err(format!("--{name} would protect nothing: let {urls} begin with https")))
+}
+
+fn file_for_https(flags: &Flags, name: &str) -> Result<PathBuf, String> {
+    flags.text(name).map(PathBuf::from).ok_or_else(|| format!("a URL with https needs --{name}"))
+}
+
+fn client_tls(flags: &Flags, is_wanted: bool) -> Result<Option<TlsSettings>, String> {
+    if !is_wanted {
+        let names = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file"];
+        return refuse_without_https(flags, &names, "one of --listen-client-urls").map(|()| None);
+    }
+    let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
+    let settings = TlsSettings {
+        cert: file_for_https(flags, "cert-file")?,
+        key: file_for_https(flags, "key-file")?,
+        ca: flags.text("trusted-ca-file").map(PathBuf::from),
+        revocations: flags.text("client-crl-file").map(PathBuf::from),
+        names_are_users: flags.text("client-cert-auth") == Some("true"),
+        versions: [
+            version("tls-min-version")? != Some("TLS1.3"),
+            version("tls-max-version")? != Some("TLS1.2"),
+        ],
+    };
+    match settings.ca.is_none() && (settings.names_are_users || settings.revocations.is_some()) {
+        true => Err("--client-cert-auth and --client-crl-file need --trusted-ca-file".to_owned()),
+        false => Ok(Some(settings)),
+    }
+}
+
+fn peer_tls(flags: &Flags, is_wanted: bool) -> Result<Option<TlsFiles>, String> {
+    let names = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
+    if !is_wanted {
+        return refuse_without_https(flags, &names, "--listen-peer-urls").map(|()| None);
+    }
+    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at]));
+    Ok(Some(TlsFiles { cert: cert?, key: key?, ca: ca? }))
+}
+
+fn settings(flags: &Flags, name: &str, client_urls: &[Url]) -> Result<Settings, String> {
     let usual = Settings::default();
     let size =
         |flag, most: usize| flags.parse(flag, |text| number(text, 1..=most as u64).map(|size| size as usize));
@@ -123,7 +179,13 @@ fn settings(flags: &Flags, name: &str, client_addresses: &[String]) -> Result<Se
     })?;
     Ok(Settings {
         name: name.to_owned(),
-        client_urls: client_addresses.iter().map(|address| format!("http://{address}")).collect(),
+        client_urls: client_urls.iter().map(Url::to_string).collect(),
+        token_ttl: flags
+            .parse("auth-token-ttl", |text| number(text, 1..=1 << 32))?
+            .map_or(usual.token_ttl, Duration::from_secs),
+        bcrypt_cost: flags
+            .parse("bcrypt-cost", |text| number(text, 4..=31))?
+            .map_or(usual.bcrypt_cost, |cost| cost as u32),
         max_request_bytes: size("max-request-bytes", Settings::MOST_REQUEST_BYTES)?
             .unwrap_or(usual.max_request_bytes),
         max_txn_ops: size("max-txn-ops", 1 << 20)?.unwrap_or(usual.max_txn_ops),
@@ -170,31 +232,27 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
     Ok((!time.is_zero()).then_some(time.max(Duration::from_millis(10))))
 }
 
-fn address(url: &str) -> Result<String, String> {
-    if url.contains(',') {
+fn url(text: &str) -> Result<Url, String> {
+    if text.contains(',') {
         return Err("give one URL: a member has one address for its peers".to_owned());
     }
-    let uri: Option<Uri> = url.trim().parse().ok();
-    match uri.as_ref().map(|uri| (uri.scheme_str(), uri.host(), uri.port_u16(), uri.path())) {
-        Some((Some("http"), Some(host), Some(port), "/")) if !host.is_empty() => Ok(format!("{host}:{port}")),
-        Some((Some("https"), ..)) => Err("raft-meta has no TLS, and takes only URLs with http://".to_owned()),
-        _ => Err("give a URL such as http://127.0.0.1:2379".to_owned()),
-    }
+    text.parse()
 }
 
-fn addresses(urls: &str) -> Result<Vec<String>, String> {
-    urls.split(',').map(address).collect()
+fn urls(list: &str) -> Result<Vec<Url>, String> {
+    list.split(',').map(str::parse).collect()
 }
 
-fn members(list: &str) -> Result<Vec<(String, String)>, String> {
-    let mut members: Vec<(String, String)> = Vec::new();
+fn members(list: &str) -> Result<Vec<(String, Url)>, String> {
+    let mut members: Vec<(String, Url)> = Vec::new();
     for member in list.split(',') {
-        let (name, url) =
+        let (name, text) =
             member.trim().split_once('=').ok_or("give NAME=URL for each member, with commas between them")?;
-        if members.iter().any(|(other, _)| other == name) {
+        // `etcdctl member add` lists the members that have not started without names.
+        if !name.is_empty() && members.iter().any(|(other, _)| other == name) {
             return Err(format!("it has {name} twice, and a member has one address for its peers"));
         }
-        members.push((name.to_owned(), address(url)?));
+        members.push((name.to_owned(), url(text)?));
     }
     Ok(members)
 }
@@ -207,7 +265,7 @@ mod tests {
     #[test]
     fn without_flags_it_is_one_member_on_loopback() {
         let (options, warnings) = understand("", &[("HOME", "/root"), ("ETCD_CERT_FILE", "")]).unwrap();
-        assert_eq!(options.ports, [("127.0.0.1:2379".to_owned(), Offer::Everything)]);
+        assert_eq!(options.ports, [("http://127.0.0.1:2379".parse().unwrap(), Offer::Everything)]);
         assert_eq!((&*options.peer_address, options.data.to_str()), ("127.0.0.1:2380", Some("default.etcd")));
         assert!(options.others.is_empty() && warnings.is_empty());
     }
@@ -235,14 +293,19 @@ mod tests {
     #[test]
     fn what_would_change_safety_or_meaning_is_refused_by_name() {
         for (line, named) in [
-            ("--cert-file c", "--cert-file is refused"),
-            ("--client-cert-auth", "--client-cert-auth is refused"),
+            ("--cert-file c", "--cert-file would protect nothing"),
+            ("--peer-client-cert-auth", "--peer-client-cert-auth would protect nothing"),
+            ("--auto-tls", "--auto-tls is refused"),
+            (
+                "--listen-client-urls https://a:1 --cert-file c --key-file k --client-cert-auth",
+                "need --trusted-ca-file",
+            ),
+            ("--initial-cluster default=https://a:1", "or none"),
             ("--force-new-cluster=1", "raft-meta recover"),
             ("--enable-grpc-gateway=false", "--enable-grpc-gateway is refused"),
-            ("--listen-client-urls https://a:1", "no TLS"),
+            ("--listen-client-urls https://a:1", "needs --cert-file"),
             ("--listen-peer-urls http://a:1,http://b:1", "one URL"),
             ("--listen-client-urls a:1", "--listen-client-urls is \"a:1\""),
-            ("--initial-cluster default=http://a:1 --initial-advertise-peer-urls http://b:1", "says b:1"),
             ("--auto-compaction-mode revision --auto-compaction-retention 5m", "whole number"),
             ("--max-request-bytes 99999999", "15728640"),
             ("--watch-progress-notify-interval 5", "give a time"),
@@ -252,9 +315,9 @@ mod tests {
             assert!(refusal.contains(named), "{line}: {refusal}");
         }
         assert!(
-            understand("", &[("ETCD_TRUSTED_CA_FILE", "ca")])
+            understand("", &[("ETCD_PEER_CRL_FILE", "list")])
                 .unwrap_err()
-                .starts_with("ETCD_TRUSTED_CA_FILE is refused")
+                .starts_with("ETCD_PEER_CRL_FILE is refused")
         );
     }
 

@@ -13,8 +13,8 @@ use openraft_node::axum::response::{IntoResponse, Response};
 use serde_json::json;
 use tonic::Code;
 
-use super::Server;
-use super::methods::{Answer, Encoded, Method, needs_leader, reason_of, too_large};
+use super::methods::{Context, Encoded, Method, reason_of, too_large};
+use super::{Answer, Server};
 use crate::api::Error;
 
 pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
@@ -32,17 +32,20 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
         ));
     }
     // base64 makes four bytes of three, and each field has its name.
-    let (most_bytes, needs_leader) =
-        (2 * server.shared.settings.max_message_bytes(), needs_leader(request.headers()));
+    let (most_bytes, context) = (2 * server.shared.settings.max_message_bytes(), Context::of(&request));
     if !method.is_stream() {
         let request = Encoded::Json(server.read_body(request.into_body(), most_bytes).await?);
-        let mut text = String::new();
-        method.ask(server, needs_leader, request).await?.put_json(&mut text);
-        return Ok(text.into());
+        let (answer, mut text) = (method.ask(server, context, request).await?, String::new());
+        answer.put_json(&mut text);
+        let Some(more) = answer.more_json() else { return Ok(text.into()) };
+        // An error breaks the connection, so that no client takes a part for the whole.
+        return Ok(Body::from_stream(
+            stream::iter([Ok(text.into())]).chain(more.map_err(|error| error.to_string())),
+        ));
     }
     let requests =
         stream::try_unfold((request.into_body().into_data_stream(), Objects::new(most_bytes)), next_request);
-    let mut answers = method.call(server, needs_leader, requests.boxed())?;
+    let mut answers = method.call(server, context, requests.boxed())?;
     // While the head is not sent, an error can still have its status. A client that has asked nothing yet waits for it.
     let first = answers.try_next().await?.map(Ok);
     Ok(Body::from_stream(stream::iter(first).chain(answers).map(|answer| Ok::<_, Infallible>(line(answer)))))
@@ -136,6 +139,8 @@ pub(super) fn refusal(error: Error) -> Response {
 fn status_of(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::Aborted => StatusCode::CONFLICT,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::PermissionDenied => StatusCode::FORBIDDEN,

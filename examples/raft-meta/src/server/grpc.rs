@@ -1,38 +1,81 @@
-//! gRPC: tonic cuts the messages and writes the status.
+//! gRPC. tonic cuts the messages of streams. The one answer of any other call is framed here, because it may come in pieces.
 
+use std::convert::Infallible;
 use std::future::{Ready, ready};
 
-use bytes::{Buf, Bytes};
-use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use bytes::{Buf, BufMut, Bytes};
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::Request;
+use openraft_node::axum::http::header::CONTENT_TYPE;
+use openraft_node::axum::http::{HeaderMap, HeaderName, HeaderValue};
 use openraft_node::axum::response::Response;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
-use tonic::server::{Grpc, StreamingService, UnaryService};
+use tonic::server::{Grpc, StreamingService};
 use tonic::{Code, Status, Streaming};
 
-use super::Server;
-use super::methods::{Answer, Encoded, Method, needs_leader, reason_of, too_large};
+use super::methods::{Context, Encoded, Method, reason_of, too_large};
+use super::{Answer, Pieces, Server};
 use crate::api::Error;
 
 /// The flag and the length before each message.
 const PREFIX_BYTES: usize = 5;
+/// The first piece of an answer gets at most this much room in advance.
+const RESERVED_BYTES: usize = 512 << 10;
 
 pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
-    let most_bytes = server.shared.settings.max_message_bytes();
-    let call = Call { needs_leader: needs_leader(request.headers()), server, method };
-    let mut grpc = Grpc::new(Opaque).max_decoding_message_size(most_bytes);
-    if method.is_stream() {
-        return grpc.streaming(call, request).await.map(Body::new);
+    if !method.is_stream() {
+        return unary(server, method, request).await.unwrap_or_else(refusal);
     }
-    let (head, body) = request.into_parts();
-    match call.server.read_body(body, most_bytes + PREFIX_BYTES).await {
-        Ok(whole) => grpc.unary(call, Request::from_parts(head, Body::from(whole))).await.map(Body::new),
-        Err(error) => refusal(error),
+    let mut grpc = Grpc::new(Opaque).max_decoding_message_size(server.shared.settings.max_message_bytes());
+    grpc.streaming(Call { context: Context::of(&request), server, method }, request).await.map(Body::new)
+}
+
+async fn unary(server: Server, method: &'static Method, request: Request) -> Result<Response, Error> {
+    let (context, most_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
+    let message = only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?;
+    let answer = method.ask(server, context, Encoded::Protobuf(message)).await?;
+    let length = u32::try_from(answer.protobuf_bytes()).map_err(|_| {
+        Error::new(Code::ResourceExhausted, "gRPC has no message of 4 GiB: read the range in pages")
+    })?;
+    let mut first = Vec::with_capacity(PREFIX_BYTES + RESERVED_BYTES.min(length as usize));
+    first.put_u8(0);
+    first.put_u32(length);
+    answer.put_protobuf(&mut first);
+    let next = async |pieces: Option<Option<Pieces>>| {
+        let Some(mut pieces) = pieces? else { return Some((trailers(None), None)) };
+        Some(match pieces.try_next().await {
+            Ok(Some(piece)) => (Frame::data(piece), Some(Some(pieces))),
+            end => (trailers(end.err()), None),
+        })
+    };
+    let frames =
+        stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(answer.more_protobuf()), next));
+    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    Ok(response)
+}
+
+fn only_message(body: Bytes) -> Result<Bytes, Error> {
+    match body.split_first_chunk::<PREFIX_BYTES>() {
+        Some((&[0, ref length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
+            Ok(body.slice(PREFIX_BYTES..))
+        }
+        Some(([1, ..], _)) => Err(Error::new(Code::Unimplemented, "raft-meta takes no compressed messages")),
+        _ => Err(Error::new(Code::Internal, "the request is not one whole message")),
     }
+}
+
+fn trailers(error: Option<Error>) -> Frame<Bytes> {
+    let success =
+        || HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
+    let mut trailers = error.map_or_else(success, |error| refusal(error).into_parts().0.headers);
+    trailers.remove(CONTENT_TYPE);
+    Frame::trailers(trailers)
 }
 
 pub(super) fn refusal(error: Error) -> Response {
@@ -46,18 +89,7 @@ fn status_of(error: Error) -> Status {
 struct Call {
     server: Server,
     method: &'static Method,
-    needs_leader: bool,
-}
-
-impl UnaryService<Bytes> for Call {
-    type Response = Box<dyn Answer>;
-    type Future = BoxFuture<'static, Result<tonic::Response<Box<dyn Answer>>, Status>>;
-
-    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
-        let answer =
-            self.method.ask(self.server.clone(), self.needs_leader, Encoded::Protobuf(request.into_inner()));
-        Box::pin(async { answer.await.map(tonic::Response::new).map_err(status_of) })
-    }
+    context: Context,
 }
 
 impl StreamingService<Bytes> for Call {
@@ -72,7 +104,7 @@ impl StreamingService<Bytes> for Call {
                 Code::OutOfRange => too_large(None, most_bytes),
                 code => Error::new(code, status.message()),
             });
-        let answers = self.method.call(self.server.clone(), self.needs_leader, requests.boxed());
+        let answers = self.method.call(self.server.clone(), self.context.clone(), requests.boxed());
         ready(
             answers
                 .map(|answers| tonic::Response::new(answers.map_err(status_of).boxed()))
@@ -104,8 +136,9 @@ impl Encoder for Opaque {
     type Error = Status;
 
     fn encode(&mut self, answer: Box<dyn Answer>, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.reserve(answer.protobuf_bytes());
-        answer.put_protobuf(out);
+        let mut bytes = Vec::new();
+        answer.put_protobuf(&mut bytes);
+        out.put_slice(&bytes);
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ type WatcherId = (u64, i64);
 pub(super) struct Hub {
     revision: i64,
     compacted: i64,
+    auth_revision: u64,
     /// All events from the revision `ring_from` on, and perhaps some of the one before.
     ring: VecDeque<Event>,
     ring_from: i64,
@@ -57,6 +58,7 @@ impl Hub {
         Self {
             revision,
             compacted,
+            auth_revision: 0,
             ring: VecDeque::new(),
             ring_from: revision + 1,
             ring_bytes: 0,
@@ -75,6 +77,11 @@ impl Hub {
 
     pub(super) fn compacted(&self) -> i64 {
         self.compacted
+    }
+
+    /// A stream must have checked its watchers at this revision of the accounts before it sends events.
+    pub(super) fn auth_revision(&self) -> u64 {
+        self.auth_revision
     }
 
     pub(super) fn watchers(&self) -> usize {
@@ -99,7 +106,7 @@ impl Hub {
             self.ring_bytes -= Page::weight_of(&oldest);
             self.ring_from = kv_of(&oldest).mod_revision + 1;
         }
-        (self.revision, self.compacted) = (head.revision, head.compacted);
+        self.reach(head);
     }
 
     /// The store is at `head`, and only it knows what has happened on the way. That may concern any watcher.
@@ -108,7 +115,14 @@ impl Hub {
             mark(&mut self.streams, *watcher, self.revision + 1);
         }
         (self.ring, self.ring_bytes, self.ring_from) = (VecDeque::new(), 0, head.revision + 1);
+        self.reach(head);
+    }
+
+    fn reach(&mut self, head: &Head) {
         (self.revision, self.compacted) = (head.revision, head.compacted);
+        if std::mem::replace(&mut self.auth_revision, head.auth_revision) != head.auth_revision {
+            self.streams.values().for_each(|marks| marks.wake.notify_one());
+        }
     }
 
     /// Like `View::page`. `None` if the ring begins after `from`.

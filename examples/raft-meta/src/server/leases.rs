@@ -1,5 +1,6 @@
 //! The calls about leases. A renewal is answered when it is in the log, so every later leader knows of it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
@@ -12,7 +13,7 @@ use crate::api::{
     Empty, Error, HeaderOnly, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::store::{Action, Outcome, Renewal};
+use crate::store::{Action, Caller, Outcome, Renewal};
 
 /// The renewals that arrive within this time become one command, up to this many.
 const GATHERED_FOR: Duration = Duration::from_millis(3);
@@ -21,8 +22,8 @@ const COMMANDS_AT_ONCE: usize = 32;
 /// How many renewals of one stream are under way. A client renews all its leases on one.
 const OF_A_STREAM: usize = 1_024;
 
-/// A lease, and who waits for its revision and its time to live.
-type Waiting = (i64, oneshot::Sender<Result<(i64, i64), Error>>);
+/// A lease, its client, and who waits for its revision and its time to live.
+type Waiting = (i64, Option<Arc<Caller>>, oneshot::Sender<Result<(i64, i64), Error>>);
 
 /// The renewals that wait for their command.
 pub(super) struct Renewals {
@@ -40,9 +41,9 @@ impl Renewals {
 impl Server {
     /// Makes a lease.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseResponse, Error> {
-        let id = if request.id == 0 { self.shared.draw_lease_id() } else { request.id };
+        let id = if request.id == 0 { self.shared.draw_id() } else { request.id };
         let outcome = self.write(Action::Grant(LeaseGrantRequest { id, ..request })).await?;
-        Ok(LeaseResponse { header: self.header(outcome.revision), id, ttl: outcome.ttls[0] })
+        Ok(LeaseResponse { header: self.header(outcome.revision), id, ttl: outcome.ttls[0].clone()? })
     }
 
     /// Ends a lease, and deletes its keys.
@@ -56,7 +57,10 @@ impl Server {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let reading = self.read(Consistency::Linearizable, move |view| {
+        let reading = self.read_as_caller(Consistency::Linearizable, move |view, rights| {
+            if keys {
+                view.check_lease(id, rights)?;
+            }
             Ok((view.head().revision, view.lease(id)?, if keys { view.keys_of(id)? } else { Vec::new() }))
         });
         let (revision, lease, keys) = reading.await?;
@@ -66,10 +70,14 @@ impl Server {
         Ok(LeaseTimeToLiveResponse { header: self.header(revision), id, ttl, granted_ttl, keys })
     }
 
-    /// Lists the leases.
+    /// Lists the leases. The client must be able to read all their keys.
     pub async fn lease_leases(&self, _: Empty) -> Result<LeaseLeasesResponse, Error> {
-        let (revision, leases) =
-            self.read(Consistency::Linearizable, |view| Ok((view.head().revision, view.leases()?))).await?;
+        let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+            let leases = view.leases()?;
+            leases.iter().try_for_each(|lease| view.check_lease(lease.id, rights))?;
+            Ok((view.head().revision, leases))
+        });
+        let (revision, leases) = reading.await?;
         Ok(LeaseLeasesResponse {
             header: self.header(revision),
             leases: leases.iter().map(|lease| LeaseId { id: lease.id }).collect(),
@@ -86,7 +94,12 @@ impl Server {
 
     async fn renew(self, id: i64) -> Result<LeaseResponse, Error> {
         let (tell, told) = oneshot::channel();
-        self.shared.renewals.sender.send((id, tell)).await.map_err(|_| Error::STOPPED)?;
+        self.shared
+            .renewals
+            .sender
+            .send((id, self.caller.clone(), tell))
+            .await
+            .map_err(|_| Error::STOPPED)?;
         let (revision, ttl) = told.await.map_err(|_| Error::STOPPED)??;
         Ok(LeaseResponse { header: self.header(revision), id, ttl })
     }
@@ -102,28 +115,31 @@ impl Server {
     }
 
     async fn answer_renewals(&self, waiting: Vec<Waiting>) {
-        let outcome = self.write_renewal(waiting.iter().map(|(id, _)| *id).collect()).await;
-        for (number, (_, tell)) in waiting.into_iter().enumerate() {
+        let mut renewal = Renewal { ids: waiting.iter().map(|(id, ..)| *id).collect(), callers: Vec::new() };
+        if waiting.iter().any(|(_, caller, _)| caller.is_some()) {
+            renewal.callers =
+                waiting.iter().map(|(_, caller, _)| caller.as_deref().cloned().unwrap_or_default()).collect();
+        }
+        let outcome = self.write_renewal(renewal).await;
+        for (number, (.., tell)) in waiting.into_iter().enumerate() {
+            let answer = outcome
+                .as_ref()
+                .map_err(Error::clone)
+                .and_then(|it| Ok((it.revision, it.ttls[number].clone()?)));
             // The client may have gone.
-            drop(
-                tell.send(
-                    outcome
-                        .as_ref()
-                        .map(|outcome| (outcome.revision, outcome.ttls[number]))
-                        .map_err(Error::clone),
-                ),
-            );
+            drop(tell.send(answer));
         }
     }
 
-    /// Unlike other writes, a renewal is repeated if its outcome is unknown: a second one only makes the lease last longer.
-    async fn write_renewal(&self, ids: Vec<i64>) -> Result<Outcome, Error> {
+    /// A renewal needs no session to be repeated: a second one only makes the lease last longer.
+    async fn write_renewal(&self, renewal: Renewal) -> Result<Outcome, Error> {
         let end = self.shared.env.now() + PATIENCE;
         loop {
             let leaders = self.shared.state().leaders;
+            let (command, awaited) = self.shared.command(Action::Renew(renewal.clone()), None);
             let outcome = tokio::select! {
                 biased;
-                outcome = self.write_at_once(Action::Renew(Renewal { ids: ids.clone() })) => outcome,
+                written = self.node.write_and_apply(command) => awaited.answer(written),
                 // The old leader may hang for longer than the new one waits before it ends leases.
                 () = self.shared.until(|state| state.leaders != leaders) => Err(Error::TIMED_OUT.because("the leader has changed")),
             };

@@ -1,19 +1,20 @@
 //! The table of all calls. gRPC and the gateway differ only in how they cut and encode messages.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, pending, ready};
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use openraft_node::BodyError;
 use openraft_node::axum::body::Body;
+use openraft_node::axum::extract::Request;
 use openraft_node::axum::http::{HeaderMap, HeaderValue};
 use prost::Message;
-use prost::bytes::BufMut;
 use tonic::Code;
 
-use super::Server;
+use super::{Answer, Server};
 use crate::api::{Error, Json};
 
 /// A stream whose client has asked for a leader ends when there was none for this long. So clients leave a member that is
@@ -52,27 +53,38 @@ pub(super) fn too_large(bytes: Option<u64>, most_bytes: usize) -> Error {
     )
 }
 
-/// A message for a client.
-pub trait Answer: Send {
-    /// Appends its form for gRPC.
-    fn put_protobuf(&self, out: &mut dyn BufMut);
-    /// The length of that form.
-    fn protobuf_bytes(&self) -> usize;
-    /// Appends its form for the gateway.
-    fn put_json(&self, out: &mut String);
+/// What comes with a call, besides its messages.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    /// A member that knows no leader refuses the call at once.
+    pub needs_leader: bool,
+    /// Who the client says it is.
+    pub credentials: Credentials,
 }
 
-impl<M: Message + Json> Answer for M {
-    fn put_protobuf(&self, mut out: &mut dyn BufMut) {
-        self.encode(&mut out).expect("the buffers of answers grow");
-    }
+/// Who a client says it is. A request has those of its connection as an extension.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// What `Authenticate` has given it.
+    pub token: Option<Bytes>,
+    /// The user that its certificate names.
+    pub common_name: Option<Arc<str>>,
+}
 
-    fn protobuf_bytes(&self) -> usize {
-        self.encoded_len()
-    }
-
-    fn put_json(&self, out: &mut String) {
-        self.write_json(out);
+impl Context {
+    /// The gateway takes metadata with a prefix.
+    pub(super) fn of(request: &Request) -> Self {
+        let first_of = |names: &[&str]| {
+            names.iter().find_map(|name| request.headers().get(*name)).map(HeaderValue::as_bytes)
+        };
+        let token =
+            first_of(&["token", "authorization", "grpc-metadata-token"]).filter(|token| !token.is_empty());
+        let token =
+            token.map(|token| Bytes::copy_from_slice(token.strip_prefix(b"Bearer ").unwrap_or(token)));
+        Self {
+            needs_leader: first_of(&["hasleader", "grpc-metadata-hasleader"]) == Some(b"true"),
+            credentials: Credentials { token, ..request.extensions().get().cloned().unwrap_or_default() },
+        }
     }
 }
 
@@ -111,6 +123,22 @@ macro_rules! methods {
             })
         })
     };
+    (@pieces $call:ident) => {
+        Handler::Unary(|server, request| {
+            Box::pin(async move { server.$call(request.decode(server.shared.settings.max_message_bytes())?).await })
+        })
+    };
+    // One request, and any number of answers. Through the gateway, the request may be missing.
+    (@feed $call:ident) => {
+        Handler::Stream(|server, mut requests| {
+            let answers = async move {
+                let request = requests.try_next().await?.unwrap_or(Encoded::Json(Bytes::new()));
+                let request = request.decode(server.shared.settings.max_message_bytes())?;
+                server.$call(request).await
+            };
+            answers.try_flatten_stream().map_ok(|answer| Box::new(answer) as Box<dyn Answer>).boxed()
+        })
+    };
     (@stream $call:ident) => {
         Handler::Stream(|server, requests| {
             let most_bytes = server.shared.settings.max_message_bytes();
@@ -121,7 +149,7 @@ macro_rules! methods {
 }
 
 methods! {
-    "/etcdserverpb.KV/Range" ["kv/range"] unary range,
+    "/etcdserverpb.KV/Range" ["kv/range"] pieces list,
     "/etcdserverpb.KV/Put" ["kv/put"] unary put,
     "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] unary delete_range,
     "/etcdserverpb.KV/Txn" ["kv/txn"] unary txn,
@@ -133,55 +161,100 @@ methods! {
     "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] unary lease_time_to_live,
     "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] unary lease_leases,
     "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] unary member_list,
+    "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] unary member_add,
+    "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] unary member_remove,
+    "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] unary member_update,
+    "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] unary member_promote,
     "/etcdserverpb.Maintenance/Status" ["maintenance/status"] unary status,
     "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] unary alarm,
     "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] unary move_leader,
+    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] unary defragment,
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] unary hash,
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] unary hash_kv,
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] feed snapshot,
+    "/etcdserverpb.Auth/AuthEnable" ["auth/enable"] unary auth_enable,
+    "/etcdserverpb.Auth/AuthDisable" ["auth/disable"] unary auth_disable,
+    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] unary auth_status,
+    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] unary authenticate,
+    "/etcdserverpb.Auth/UserAdd" ["auth/user/add"] unary user_add,
+    "/etcdserverpb.Auth/UserGet" ["auth/user/get"] unary user_get,
+    "/etcdserverpb.Auth/UserList" ["auth/user/list"] unary user_list,
+    "/etcdserverpb.Auth/UserDelete" ["auth/user/delete"] unary user_delete,
+    "/etcdserverpb.Auth/UserChangePassword" ["auth/user/changepw"] unary user_change_password,
+    "/etcdserverpb.Auth/UserGrantRole" ["auth/user/grant"] unary user_grant_role,
+    "/etcdserverpb.Auth/UserRevokeRole" ["auth/user/revoke"] unary user_revoke_role,
+    "/etcdserverpb.Auth/RoleAdd" ["auth/role/add"] unary role_add,
+    "/etcdserverpb.Auth/RoleGet" ["auth/role/get"] unary role_get,
+    "/etcdserverpb.Auth/RoleList" ["auth/role/list"] unary role_list,
+    "/etcdserverpb.Auth/RoleDelete" ["auth/role/delete"] unary role_delete,
+    "/etcdserverpb.Auth/RoleGrantPermission" ["auth/role/grant"] unary role_grant_permission,
+    "/etcdserverpb.Auth/RoleRevokePermission" ["auth/role/revoke"] unary role_revoke_permission,
+    "/v3lockpb.Lock/Lock" ["lock/lock"] unary lock,
+    "/v3lockpb.Lock/Unlock" ["lock/unlock"] unary unlock,
+    "/v3electionpb.Election/Campaign" ["election/campaign"] unary campaign,
+    "/v3electionpb.Election/Proclaim" ["election/proclaim"] unary proclaim,
+    "/v3electionpb.Election/Leader" ["election/leader"] unary leader,
+    "/v3electionpb.Election/Observe" ["election/observe"] feed observe,
+    "/v3electionpb.Election/Resign" ["election/resign"] unary resign,
     "/grpc.health.v1.Health/Check" [] unary health_check,
 }
 
 impl Method {
-    /// Whether both sides send any number of messages.
+    /// Whether the server sends any number of messages.
     pub fn is_stream(&self) -> bool {
         matches!(self.handler, Handler::Stream(_))
     }
 
     /// Carries out a call that is no stream.
-    pub fn ask(
+    ///
+    /// # Panics
+    /// If it is one.
+    pub async fn ask(
         &self,
         server: Server,
-        needs_leader: bool,
+        context: Context,
         request: Encoded,
-    ) -> impl Future<Output = Result<Box<dyn Answer>, Error>> + use<> {
-        let answers = self.call(server, needs_leader, stream::iter([Ok(request)]).boxed());
-        async { answers?.next().await.unwrap_or(Err(Error::STOPPED)) }
-    }
-
-    /// Carries out a call. With `needs_leader`, a member that knows no leader refuses it at once.
-    pub fn call(&self, server: Server, needs_leader: bool, mut requests: Requests) -> Result<Answers, Error> {
-        if needs_leader {
+    ) -> Result<Box<dyn Answer>, Error> {
+        let Handler::Unary(call) = self.handler else { panic!("{} is a stream", self.grpc) };
+        if context.needs_leader {
             server.check_leader()?;
         }
-        Ok(match self.handler {
-            Handler::Unary(call) => {
-                let answer = async move {
-                    call(server, requests.next().await.ok_or_else(|| Error::malformed("it is empty"))??).await
-                };
-                answer.into_stream().boxed()
-            }
-            Handler::Stream(call) => {
-                let answers = call(server.clone(), requests);
-                let interruption = async move { server.interruption(needs_leader).await }.boxed();
-                let next = async |(mut answers, mut interruption): (Answers, BoxFuture<'static, Error>)| {
-                    let answer = tokio::select! {
-                        biased;
-                        error = &mut interruption => return Err(error),
-                        answer = answers.try_next() => answer?,
-                    };
-                    Ok(answer.map(|answer| (answer, (answers, interruption))))
-                };
-                stream::try_unfold((answers, interruption), next).boxed()
-            }
-        })
+        call(server.serving(context.credentials).await?, request).await
+    }
+
+    /// Carries out any call. The client of a stream is identified once, so its token need not last.
+    pub fn call(
+        &'static self,
+        server: Server,
+        context: Context,
+        mut requests: Requests,
+    ) -> Result<Answers, Error> {
+        let Handler::Stream(call) = self.handler else {
+            let answer = async move {
+                self.ask(
+                    server,
+                    context,
+                    requests.next().await.ok_or_else(|| Error::malformed("it is empty"))??,
+                )
+                .await
+            };
+            return Ok(answer.into_stream().boxed());
+        };
+        if context.needs_leader {
+            server.check_leader()?;
+        }
+        let answers =
+            server.clone().serving(context.credentials).map_ok(move |server| call(server, requests));
+        let interruption = async move { server.interruption(context.needs_leader).await }.boxed();
+        let next = async |(mut answers, mut interruption): (Answers, BoxFuture<'static, Error>)| {
+            let answer = tokio::select! {
+                biased;
+                error = &mut interruption => return Err(error),
+                answer = answers.try_next() => answer?,
+            };
+            Ok(answer.map(|answer| (answer, (answers, interruption))))
+        };
+        Ok(stream::try_unfold((answers.try_flatten_stream().boxed(), interruption), next).boxed())
     }
 }
 
@@ -216,13 +289,6 @@ impl Server {
             error => Error::new(Code::Cancelled, error.to_string()),
         })
     }
-}
-
-/// Whether the client wants no member without a leader. The gateway takes metadata with a prefix.
-pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
-    ["hasleader", "grpc-metadata-hasleader"]
-        .iter()
-        .any(|name| headers.get(*name).is_some_and(|value| value == "true"))
 }
 
 /// The header that has the reason for an error.

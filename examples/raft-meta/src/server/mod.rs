@@ -4,60 +4,77 @@
 //!
 //! - this file: [`Server`], and the way of a write and of a read.
 //! - `shared`: what a process keeps beside its store, and how it follows that store. `settings`: what it is told.
-//! - `kv`, `leases`, `cluster`: the calls. `watch`: one stream of watchers.
+//! - `kv`, `leases`, `auth`, `locks`, `members`, `maintenance`: the calls. `watch`: one stream of watchers.
+//!   `gets`: reads of single keys.
+//! - `sessions`: why a write survives an election. `tokens`: who a client is. `seal`: the end of a saved snapshot.
 //! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. Both only compute.
 //! - `jobs`: what the leader does by itself.
-//! - `methods`: the table of all calls, for both protocols. `grpc`, `gateway`: these protocols. `probes`: health and
-//!   metrics. `port`: connections.
+//! - `methods`: the table of all calls, for both protocols. `answers`: their messages. `grpc`, `gateway`: these
+//!   protocols. `probes`: health and metrics. `port`, `tls`: connections.
 
-mod cluster;
+mod answers;
+mod auth;
 mod deadlines;
 mod gateway;
+mod gets;
 mod grpc;
 mod hub;
 mod jobs;
 mod kv;
 mod leases;
+mod locks;
+mod maintenance;
+mod members;
 mod methods;
 mod port;
 mod probes;
+mod seal;
+mod sessions;
 mod settings;
 mod shared;
+mod tls;
+mod tokens;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join;
+use futures::future::join3;
 use openraft_node::api::Effect;
 use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
 use prost::Message;
 
-#[cfg(feature = "fuzzing")]
-pub(crate) use self::gateway::Objects;
-pub use self::methods::{Answer, Answers, Encoded, METHODS, Method, Requests};
-pub use self::port::{Offer, serve};
-pub use self::settings::{Retention, Settings};
+pub use self::answers::{Answer, Pieces};
+pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
+pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
+pub use self::port::{Offer, Port, serve};
+pub use self::seal::{BLOCK_BYTES, sealed_bytes};
+pub use self::settings::{Retention, Settings, Url};
 pub use self::shared::Shared;
+pub use self::tls::{ClientTls, TlsSettings};
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::{gateway::Objects, tls::common_name, tokens::Token};
 use crate::api::{Error, ResponseHeader};
-use crate::store::{Action, Outcome, Store, View};
+use crate::store::{Action, Caller, Fault, Outcome, Rights, Store, View, divide};
 
 /// How long a call waits for a member that has just started, and a write for its turn.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// What a write weighs besides its command.
-const BYTES_PER_WRITE: usize = 1_024;
+/// What a write weighs besides its command. So a member has at most 4,096 sessions, and seven stay within the library's limit.
+const BYTES_PER_WRITE: usize = 4_096;
 
 /// A handle to a member. It is cheap to clone.
 #[derive(Clone)]
 pub struct Server {
     node: Node<Store>,
     shared: Arc<Shared>,
+    /// Whose calls it carries out.
+    caller: Option<Arc<Caller>>,
 }
 
 impl Server {
     /// `node` must come from the [builder](Shared::builder) of `shared`.
     pub fn new(node: Node<Store>, shared: Arc<Shared>) -> Self {
-        Self { node, shared }
+        Self { node, shared, caller: None }
     }
 
     /// Does the member's own work, until it is [closed](Shared::close). No call succeeds without this.
@@ -71,7 +88,7 @@ impl Server {
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join(self.announce(), self.write_renewals()) => {}
+            _ = join3(self.announce(), self.write_renewals(), self.answer_gets()) => {}
         }
     }
 
@@ -100,26 +117,28 @@ impl Server {
         self.shared.cluster_id.get().copied().or_else(fold).unwrap_or(0)
     }
 
-    /// Writes a client's command. It waits for its turn, so that clients leave room in the log's budget for renewals.
+    /// Writes a client's command, and returns when this member has applied it: so its client finds the write here. It waits
+    /// for its turn, so that clients leave room in the log's budget for renewals.
     async fn write(&self, action: Action) -> Result<Outcome, Error> {
         let Shared { waiting_room, writing_room, env, .. } = &*self.shared;
         let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are under way on this member");
         let weight = u32::try_from(action.encoded_len() + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
         let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
         let _writes = env.timeout(PATIENCE, writing_room.acquire_many(weight)).await.map_err(|_| busy())?;
-        self.write_at_once(action).await
+        let (command, awaited) = self.shared.command(action, self.caller.as_deref().cloned());
+        awaited.answer(self.write_in_session(command).await)
     }
 
-    /// Returns when this member has applied the command, so its client finds the write here. It never repeats one.
-    async fn write_at_once(&self, action: Action) -> Result<Outcome, Error> {
-        let (command, awaited) = self.shared.command(action);
-        let written = self.node.write_and_apply(command).await;
-        awaited.answer().unwrap_or_else(|| match written {
-            Ok(()) => {
-                Err(Error::TIMED_OUT.because("the write took effect, but this member got it in a snapshot"))
-            }
-            Err(error) => Err(error.into()),
-        })
+    /// Like [`read`](Self::read), for a client that has said who it is, if it must.
+    async fn read_as_caller<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Error> {
+        let caller = self.caller.clone();
+        let look =
+            move |view: &View| divide(view.rights(caller.as_deref()).and_then(|rights| look(view, &rights)));
+        self.read(consistency, look).await?
     }
 
     async fn read<T: Send + 'static>(

@@ -78,7 +78,7 @@ async fn readiness(State(server): State<Server>) -> (StatusCode, String) {
 
 /// Those of etcd's gauges that dashboards and alerts use most, and then all metrics of the library.
 async fn metrics(State(server): State<Server>) -> Response {
-    let status = server.status(Empty {}).await.unwrap_or_default();
+    let status = server.own_status().await.unwrap_or_default();
     let watchers = server.shared.hub.lock().watchers();
     let (revision, compacted, leases) = {
         let state = server.shared.state();

@@ -1,6 +1,10 @@
 //! `Settings`: what a member is told.
 
+use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
+
+use openraft_node::axum::http::Uri;
 
 /// What a member is told. None of it changes what a command does, so members may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,6 +13,12 @@ pub struct Settings {
     pub name: String,
     /// Where clients reach it, for that list.
     pub client_urls: Vec<String>,
+    /// Whether the members' peer URLs begin with `https`.
+    pub peers_use_tls: bool,
+    /// A token ends when it was not used for this long.
+    pub token_ttl: Duration,
+    /// The cost of hashing a new password, from 4 to 31. Each step doubles the time.
+    pub bcrypt_cost: u32,
     /// The largest write. At most [`MOST_REQUEST_BYTES`](Self::MOST_REQUEST_BYTES).
     pub max_request_bytes: usize,
     /// See [`check`](crate::api::check).
@@ -49,6 +59,9 @@ impl Default for Settings {
         Self {
             name: "default".to_owned(),
             client_urls: Vec::new(),
+            peers_use_tls: false,
+            token_ttl: Duration::from_secs(300),
+            bcrypt_cost: 10,
             max_request_bytes: 3 << 19,
             max_txn_ops: 128,
             progress_interval: Duration::from_secs(5),
@@ -57,5 +70,35 @@ impl Default for Settings {
             cache_bytes: 64 << 20,
             ring_bytes: 16 << 20,
         }
+    }
+}
+
+/// Where a member listens, or is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Url {
+    /// Whether it begins with `https`.
+    pub is_tls: bool,
+    /// `host:port`.
+    pub address: String,
+}
+
+impl FromStr for Url {
+    /// What it should be.
+    type Err = String;
+
+    fn from_str(url: &str) -> Result<Self, String> {
+        let uri: Option<Uri> = url.trim().parse().ok();
+        match uri.as_ref().map(|uri| (uri.scheme_str(), uri.host(), uri.port_u16(), uri.path())) {
+            Some((Some(scheme @ ("http" | "https")), Some(host), Some(port), "/")) if !host.is_empty() => {
+                Ok(Self { is_tls: scheme == "https", address: format!("{host}:{port}") })
+            }
+            _ => Err("give a URL such as http://127.0.0.1:2379".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "http{}://{}", if self.is_tls { "s" } else { "" }, self.address)
     }
 }

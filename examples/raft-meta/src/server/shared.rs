@@ -5,24 +5,29 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening};
+use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::deadlines::Deadlines;
+use super::gets::Gets;
 use super::hub::Hub;
 use super::leases::Renewals;
+use super::sessions::Sessions;
+use super::tokens::Uses;
 use super::{Settings, jobs};
 use crate::api::Error;
-use crate::store::{Action, Changes, Command, Head, Lease, Observer, Outcome, Store};
+use crate::store::{Action, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
 
 /// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
 /// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
 const WAITING_BYTES: usize = 256 << 20;
 const WRITING_BYTES: usize = 16 << 20;
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
+/// How many passwords are hashed at a time. The other processors stay free for the rest.
+const HASHED_AT_ONCE: usize = 2;
 /// Members compare their states at every index that is a multiple of this.
 const HASH_EVERY: u64 = 10_000;
 
@@ -38,7 +43,7 @@ pub struct Shared {
     pub(super) settings: Settings,
     pub(super) env: Env,
     process: u64,
-    /// Numbers commands, and the ids of leases are made from it.
+    /// Numbers commands, and the ids of leases and members are made from it.
     counter: AtomicU64,
     /// A place for the answer to each command that a client waits for.
     answers: Mutex<BTreeMap<u64, Option<Result<Outcome, Error>>>>,
@@ -47,6 +52,10 @@ pub struct Shared {
     changed: Notify,
     pub(super) hub: Mutex<Hub>,
     pub(super) renewals: Renewals,
+    pub(super) gets: Gets,
+    pub(super) sessions: Sessions,
+    pub(super) token_uses: Mutex<Uses>,
+    pub(super) bcrypt_turns: Arc<Semaphore>,
     pub(super) waiting_room: Semaphore,
     pub(super) writing_room: Semaphore,
     pub(super) cluster_id: OnceLock<u64>,
@@ -60,6 +69,8 @@ pub(super) struct State {
     pub(super) is_announced: bool,
     /// How often it has learned of a leader.
     pub(super) leaders: u64,
+    /// How many defragmentations have ended, and whether the last one was done.
+    pub(super) defragmentations: (u64, bool),
 }
 
 /// The place for the answer to one command.
@@ -69,8 +80,15 @@ pub(super) struct Awaited<'a> {
 }
 
 impl Awaited<'_> {
-    pub(super) fn answer(self) -> Option<Result<Outcome, Error>> {
-        self.shared.answers.lock().get_mut(&self.request)?.take()
+    /// `written` is what the library has said. If this member has applied the command, that does not matter.
+    pub(super) fn answer(self, written: Result<(), WriteError>) -> Result<Outcome, Error> {
+        let answer = self.shared.answers.lock().get_mut(&self.request).and_then(Option::take);
+        answer.unwrap_or_else(|| match written {
+            Ok(()) => {
+                Err(Error::TIMED_OUT.because("the write took effect, but this member got it in a snapshot"))
+            }
+            Err(error) => Err(error.into()),
+        })
     }
 }
 
@@ -96,10 +114,15 @@ impl Shared {
                 deadlines: Deadlines::new(env.now()),
                 is_announced: false,
                 leaders: 0,
+                defragmentations: (0, false),
             }),
             changed: Notify::new(),
             hub: Mutex::new(Hub::new(settings.ring_bytes)),
             renewals: Renewals::new(),
+            gets: Gets::new(),
+            sessions: Sessions::default(),
+            token_uses: Mutex::default(),
+            bcrypt_turns: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
             waiting_room: Semaphore::new(WAITING_BYTES),
             writing_room: Semaphore::new(WRITING_BYTES),
             cluster_id: OnceLock::new(),
@@ -138,14 +161,17 @@ impl Shared {
         self.closing.cancelled().await;
     }
 
-    pub(super) fn command(&self, action: Action) -> (Command, Awaited<'_>) {
+    pub(super) fn command(&self, action: Action, caller: Option<Caller>) -> (Command, Awaited<'_>) {
         let request = self.counter.fetch_add(1, Ordering::Relaxed);
         self.answers.lock().insert(request, None);
-        (Command { process: self.process, request, action: Some(action) }, Awaited { shared: self, request })
+        (
+            Command { process: self.process, request, action: Some(action), caller },
+            Awaited { shared: self, request },
+        )
     }
 
     /// A positive id that no other process draws, but by chance.
-    pub(super) fn draw_lease_id(&self) -> i64 {
+    pub(super) fn draw_id(&self) -> i64 {
         let number = self.counter.fetch_add(1, Ordering::Relaxed);
         let hash = Sha256::digest([self.process.to_le_bytes(), number.to_le_bytes()].concat());
         hash[..8].iter().fold(0, |id: i64, byte| id << 8 | i64::from(*byte)) & i64::MAX | 1
@@ -185,7 +211,8 @@ impl Observer for Shared {
     }
 
     fn room_for_events(&self) -> usize {
-        self.settings.ring_bytes
+        // A watcher that comes meanwhile finds the events in the store.
+        if self.hub.lock().watchers() == 0 { 0 } else { self.settings.ring_bytes }
     }
 
     fn replaced(&self, head: Head, leases: Vec<Lease>) {
@@ -212,6 +239,10 @@ impl Observer for Shared {
         for (request, answer) in changes.answers {
             answers.entry(request).and_modify(|place| *place = Some(answer));
         }
+    }
+
+    fn defragmented(&self, is_done: bool) {
+        self.change(|state| state.defragmentations = (state.defragmentations.0 + 1, is_done));
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use super::Server;
 use crate::api::{Error, Event, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::store::Selection;
+use crate::store::{Rights, Selection, Use, View, divide};
 
 /// The id in a message that is for no single watcher.
 const NO_WATCHER: i64 = -1;
@@ -49,6 +49,10 @@ struct Stream {
     /// Those that have not had their page in this round.
     round: Vec<i64>,
     owes_progress: bool,
+    /// What its client may do, by this revision of the accounts. Before their first change, everybody may do everything.
+    rights: (Result<Rights, Error>, u64),
+    /// That revision when the round began.
+    auth_revision: u64,
     next_tick: Timestamp,
     unsent: VecDeque<WatchResponse>,
 }
@@ -84,6 +88,8 @@ impl Server {
             behind: BTreeMap::new(),
             round: Vec::new(),
             owes_progress: false,
+            rights: (Ok(Rights::ALL), 0),
+            auth_revision: 0,
             unsent: VecDeque::new(),
         };
         stream::try_unfold(stream, async |mut stream| Ok(Some((stream.next().await?, stream)))).boxed()
@@ -104,6 +110,8 @@ impl Stream {
         loop {
             if let Some(message) = self.unsent.pop_front() {
                 return Ok(message);
+            } else if self.rights.1 < self.auth_revision {
+                self.check_rights().await?;
             } else if let Some(id) = self.round.pop() {
                 self.advance(id).await?;
             } else if self.owes_progress {
@@ -148,9 +156,9 @@ impl Stream {
         let server = &self.server;
         server.caught_up().await?;
         let mut new = self.unhandled.iter().filter_map(|request| request.create_request.as_ref());
-        if new.any(|create| create.start_revision == 0) {
-            // Otherwise a follower could show a write as new that its client has made before. A member that is cut off
-            // watches from what it has, as in etcd.
+        if new.any(|create| create.start_revision == 0 || server.caller.is_some()) {
+            // Otherwise a follower could show a write as new that its client has made before, or not know a permission. A
+            // member that is cut off watches from what it has, as in etcd.
             if server.check_leader().is_ok() {
                 let confirming = server.node.raft_node().confirm_read(Consistency::Linearizable);
                 drop(server.shared.env.timeout(CONFIRMED_WITHIN, confirming).await);
@@ -161,8 +169,10 @@ impl Stream {
     }
 
     fn begin_round(&mut self) {
-        let (revision, marks) = self.server.shared.hub.lock().take_marks(self.number);
-        self.revision = revision;
+        let mut hub = self.server.shared.hub.lock();
+        let (revision, marks) = hub.take_marks(self.number);
+        (self.revision, self.auth_revision) = (revision, hub.auth_revision());
+        drop(hub);
         for (id, mark) in marks {
             let from = mark.max(self.watchers[&id].start);
             if from <= revision {
@@ -170,6 +180,33 @@ impl Stream {
             }
         }
         self.round = self.behind.keys().rev().copied().collect();
+    }
+
+    /// Ends the watchers whose keys the client may no longer read.
+    async fn check_rights(&mut self) -> Result<(), Error> {
+        let caller = self.server.caller.clone();
+        let look =
+            move |view: &View| Ok((divide(view.rights(caller.as_deref()))?, view.head().auth_revision));
+        let (rights, seen) = self.server.read(Consistency::Stale, look).await?;
+        self.rights = (rights, seen.max(self.auth_revision));
+        let refused = self
+            .watchers
+            .iter()
+            .filter_map(|(id, it)| Some((*id, self.check_span(&it.selection.span).err()?)));
+        for (id, cancel_reason) in refused.collect::<Vec<_>>() {
+            self.remove(id);
+            // The revision in a header would say that the watcher has had all events up to it.
+            self.unsent.push_back(WatchResponse { canceled: true, cancel_reason, ..self.message(id, 0) });
+        }
+        self.round.retain(|id| self.watchers.contains_key(id));
+        Ok(())
+    }
+
+    /// Fails with the text by which etcd's client recognizes the error.
+    fn check_span(&self, span: &Span) -> Result<(), String> {
+        let checked =
+            self.rights.0.as_ref().map_err(Error::clone).and_then(|rights| rights.check(Use::Read, span));
+        checked.map_err(|error| format!("rpc error: code = {:?} desc = {}", error.code, error.message))
     }
 
     /// Gives a watcher its next page.
@@ -180,9 +217,8 @@ impl Stream {
         let page = match in_ring {
             Some(page) => Ok(page),
             None => {
-                let look = move |view: &crate::store::View| {
-                    Ok(view.page(&selection, from, through)?.ok_or(view.head().compacted))
-                };
+                let look =
+                    move |view: &View| Ok(view.page(&selection, from, through)?.ok_or(view.head().compacted));
                 self.server.read(Consistency::Stale, look).await?
             }
         };
@@ -263,7 +299,7 @@ impl Stream {
             if let Err(reason) = self.create(&create) {
                 let refusal =
                     WatchResponse { created: true, canceled: true, ..self.message(NO_WATCHER, revision) };
-                self.unsent.push_back(WatchResponse { cancel_reason: reason.to_owned(), ..refusal });
+                self.unsent.push_back(WatchResponse { cancel_reason: reason, ..refusal });
             }
         } else if let Some(cancel) = request.cancel_request {
             if self.remove(cancel.watch_id) {
@@ -276,23 +312,24 @@ impl Stream {
         }
     }
 
-    fn create(&mut self, request: &WatchCreateRequest) -> Result<(), &'static str> {
+    fn create(&mut self, request: &WatchCreateRequest) -> Result<(), String> {
         // Copies, because the bytes of a request share the buffer of their connection.
         let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
         let (span, key_bytes) = (
             Span::new(&key, &Bytes::copy_from_slice(&request.range_end)),
             key.len() + request.range_end.len(),
         );
+        self.check_span(&span)?;
         let shared = self.server.shared.clone();
         let mut hub = shared.hub.lock();
         if request.start_revision < 0 {
-            return Err("etcdserver: mvcc: required revision has been compacted");
+            return Err("etcdserver: mvcc: required revision has been compacted".into());
         } else if !span.contains(&key) {
-            return Err("mvcc: watcher range is empty");
+            return Err("mvcc: watcher range is empty".into());
         } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
-            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         } else if hub.watchers() >= MOST_WATCHERS || self.key_bytes + key_bytes > MOST_KEY_BYTES_OF_A_STREAM {
-            return Err("etcdserver: too many requests");
+            return Err("etcdserver: too many requests".into());
         }
         let id = if request.watch_id == 0 { self.draw_id() } else { request.watch_id };
         let (revision, compacted) = (hub.revision(), hub.compacted());

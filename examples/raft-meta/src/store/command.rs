@@ -1,27 +1,32 @@
 //! `Command`: what the log holds.
 //!
-//! It is stored in the form of Protocol Buffers, so later releases can add fields, such as the user who asks, and actions,
-//! such as imported revisions. Whatever changes the effect of a command needs a new version of the application
-//! (`NodeBuilder::app_version`), because this release skips fields that it does not know.
+//! It is stored in the form of Protocol Buffers, so later releases can add fields and actions. This release stops at an
+//! action that it does not know, but skips such fields. So a field that changes the effect of a command needs a new version
+//! of the application (`NodeBuilder::app_version`).
 
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::api::{AlarmRequest, LeaseGrantRequest, Member, Op, RequestOp};
+use super::{AccountCommand, Caller};
+use crate::api::{AlarmRequest, Empty, LeaseGrantRequest, Member, Op, RequestOp};
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Command {
-    /// The process that waits for the answer. Each start draws a number. 0 is nobody.
+    /// The process that waits for the answer. Each start draws a number. With 0, it is a member's own command, which
+    /// needs no permission.
     #[prost(fixed64, tag = "1")]
     pub process: u64,
     /// Counts the commands of that process.
     #[prost(uint64, tag = "2")]
     pub request: u64,
     /// `None` if it is of a later release.
-    #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16")]
     pub action: Option<Action>,
+    /// Who asks, if the client has said so.
+    #[prost(message, optional, tag = "12")]
+    pub caller: Option<Caller>,
 }
 
 /// What a command does.
@@ -54,6 +59,18 @@ pub enum Action {
     /// Raises or ends an alarm.
     #[prost(message, tag = "11")]
     Alarm(AlarmRequest),
+    /// Changes users or roles.
+    #[prost(message, tag = "13")]
+    Accounts(AccountCommand),
+    /// Notes the peer URL of a member that does not run yet.
+    #[prost(message, tag = "14")]
+    Expect(Member),
+    /// Gives up such a member.
+    #[prost(uint64, tag = "15")]
+    Forget(u64),
+    /// Lets the process that waits for the answer shrink its file. It goes through the log, because only `apply` may write.
+    #[prost(message, tag = "16")]
+    Defragment(Empty),
 }
 
 /// The leases that the clients of one node have renewed within a moment.
@@ -62,6 +79,9 @@ pub struct Renewal {
     /// Their ids.
     #[prost(int64, repeated, tag = "1")]
     pub ids: Vec<i64>,
+    /// Who asks for each of them, with the default for nobody. It is empty if no client has said who it is.
+    #[prost(message, repeated, tag = "2")]
+    pub callers: Vec<Caller>,
 }
 
 /// The leases whose time is over on the leader's clock.

@@ -29,6 +29,13 @@ impl Found {
         (version.version != 0).then_some(Self { place, version })
     }
 
+    /// Whether it is within the bounds that `request` has on revisions.
+    pub(super) fn is_within(&self, request: &RangeRequest) -> bool {
+        let is_within =
+            |(at, (min, max)): (i64, (i64, i64))| (min == 0 || at >= min) && (max == 0 || at <= max);
+        [self.place.0, self.version.create_revision].into_iter().zip(bounds_of(request)).all(is_within)
+    }
+
     pub(super) fn without_value(&self, key: Bytes) -> KeyValue {
         let Version { create_revision, version, lease, .. } = self.version;
         KeyValue { key, create_revision, mod_revision: self.place.0, version, value: Bytes::new(), lease }
@@ -88,41 +95,35 @@ impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspa
     /// Answers a read whose revision is checked. `present` is the last revision.
     pub(super) fn range(&self, request: &RangeRequest, present: i64) -> Result<RangeResponse, StateError> {
         let (order, target) = (request.sort_order(), request.sort_target());
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let bounds = [
-            (request.min_mod_revision, request.max_mod_revision),
-            (request.min_create_revision, request.max_create_revision),
-        ];
-        let is_in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
+        let (limit, is_in_key_order) = (request.most_keys(), request.is_in_key_order());
         // With a target but neither an order nor a bound, etcd sorts only the first keys.
-        let needs_all = !is_in_key_order && (order != SortOrder::None || bounds != [(0, 0); 2]);
-        let most = match request.count_only {
-            true => 0,
-            false if needs_all => usize::MAX,
-            false => limit.saturating_add(1),
+        let needs_all = !is_in_key_order && (order != SortOrder::None || bounds_of(request) != [(0, 0); 2]);
+        let kept = if request.count_only { 0 } else { limit.saturating_add(1) };
+        let keep_first = |found: &mut Vec<(KeyValue, Place)>| {
+            match order {
+                _ if is_in_key_order => {}
+                SortOrder::Descend => found.sort_by(|(one, _), (other, _)| compare_by(target, other, one)),
+                _ => found.sort_by(|(one, _), (other, _)| compare_by(target, one, other)),
+            }
+            found.truncate(kept);
         };
         let (mut count, mut found) = (0, Vec::new());
         let revision = if request.revision > 0 { request.revision } else { present };
         self.scan(&request.span(), revision, &mut |key, version| {
             count += 1;
-            let is_within =
-                |(at, (min, max)): (i64, (i64, i64))| (min == 0 || at >= min) && (max == 0 || at <= max);
-            if found.len() < most
-                && [version.place.0, version.version.create_revision].into_iter().zip(bounds).all(is_within)
-            {
+            if (found.len() < kept || needs_all && kept > 0) && version.is_within(request) {
                 let kv = match target {
                     SortTarget::Value => self.load(version.place)?,
                     _ => version.without_value(Bytes::copy_from_slice(key)),
                 };
                 found.push((kv, version.place));
+                if found.len() / 2 > kept {
+                    keep_first(&mut found);
+                }
             }
             Ok(true)
         })?;
-        match order {
-            _ if is_in_key_order => {}
-            SortOrder::Descend => found.sort_by(|(one, _), (other, _)| compare_by(target, other, one)),
-            _ => found.sort_by(|(one, _), (other, _)| compare_by(target, one, other)),
-        }
+        keep_first(&mut found);
         let more = found.len() > limit;
         let kvs = found.into_iter().take(limit).map(|(kv, place)| match request.keys_only {
             true => Ok(KeyValue { value: Bytes::new(), ..kv }),
@@ -135,6 +136,13 @@ impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspa
             count,
         })
     }
+}
+
+fn bounds_of(request: &RangeRequest) -> [(i64, i64); 2] {
+    [
+        (request.min_mod_revision, request.max_mod_revision),
+        (request.min_create_revision, request.max_create_revision),
+    ]
 }
 
 fn compare_by(target: SortTarget, one: &KeyValue, other: &KeyValue) -> Ordering {

@@ -1,4 +1,4 @@
-//! The replicated state: keys with their history, leases, the members' names, and alarms.
+//! The replicated state: keys with their history, leases, users and roles, the members' names, and alarms.
 //!
 //! A request that changes keys takes exactly one new revision. No command fails in `apply`, where that would stop every
 //! member: one that turns out invalid is checked before its first change, and its client gets the error.
@@ -10,14 +10,20 @@
 //! - `rows`: the tables, and the checksum of each row. `panics`: damage that redb does not report.
 //! - `keyspace`: versions of keys, and ranges. `plan`: which operations a transaction carries out, and whether it may.
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
-//! - `view`: reads. `history`: the events for a watcher.
-//! - `snapshot`: the whole state as a stream.
+//! - `accounts`: users and roles. `rights`: what they allow.
+//! - `view`: reads. `list`: long answers. `history`: the events for a watcher.
+//! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
 
+mod accounts;
+mod bolt;
 mod command;
 mod history;
+mod import;
 mod keyspace;
+mod list;
 mod panics;
 mod plan;
+mod rights;
 mod rows;
 mod snapshot;
 mod sweep;
@@ -27,16 +33,25 @@ mod writer;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError};
 use parking_lot::{Mutex, RwLock};
-use redb::{Database, Durability, ReadableDatabase, ReadableTable};
+use redb::{CompactionError, CompactionMode, Database, Durability, ReadableDatabase, ReadableTable};
 
+pub use self::accounts::{AccountChange, AccountCommand, Role, User};
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::bolt::fnv;
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub use self::history::{Page, Selection};
+pub use self::import::{Import, Imported};
+use self::list::Counts;
+pub use self::list::Rest;
 use self::panics::panic_is_damage;
+pub use self::rights::{Caller, Rights, Use};
 pub use self::rows::{Head, Lease};
 use self::rows::{RECORDS, failed};
+pub use self::snapshot::raise_revision;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;
@@ -44,9 +59,15 @@ pub use self::view::View;
 use self::writer::Writer;
 use crate::api::{AlarmMember, Error, Event, RequestOp, ResponseOp};
 
+/// A defragmentation looks so often, with this pause, whether all views have ended.
+const LOOKS_FOR_VIEWS: u32 = 200;
+const PAUSE: Duration = Duration::from_millis(10);
+
 /// The database of one replica.
 pub struct Store {
-    database: Database,
+    /// Only a defragmentation needs it for itself.
+    database: RwLock<Database>,
+    counts: Arc<Counts>,
     /// The database's file, for its length.
     file: Arc<File>,
     /// Until the node uses this database.
@@ -59,7 +80,7 @@ pub struct Store {
 /// The observer, and what it is told first.
 type Introduction = (Arc<dyn Observer>, Head, Vec<Lease>);
 
-/// The part of a server that follows its store. Both calls hold up writes, so they must not wait.
+/// The part of a server that follows its store. Its calls hold up writes, so they must not wait.
 pub trait Observer: Send + Sync {
     /// The [`Command::process`] of this server. Only its commands get answers.
     fn process(&self) -> u64;
@@ -72,6 +93,9 @@ pub trait Observer: Send + Sync {
 
     /// A batch is committed, and the next view will show it.
     fn applied(&self, head: Head, changes: Changes);
+
+    /// The defragmentation that this process has asked for is over. It is not done if a view was open for too long.
+    fn defragmented(&self, is_done: bool);
 }
 
 /// What a batch has done.
@@ -83,6 +107,7 @@ pub struct Changes {
     pub leases: Vec<(i64, Option<Lease>)>,
     /// By [`Command::request`].
     pub answers: Vec<(u64, Result<Outcome, Error>)>,
+    wants_defragmentation: bool,
 }
 
 /// What a command has done. Each kind fills in what it has.
@@ -93,13 +118,14 @@ pub struct Outcome {
     /// The answer to an operation on keys.
     pub response: ResponseOp,
     /// The time to live of each lease that was granted or renewed, or 0 if there is no such lease.
-    pub ttls: Vec<i64>,
+    pub ttls: Vec<Result<i64, Error>>,
     /// The alarm that was raised or ended.
     pub alarm: Option<AlarmMember>,
 }
 
 /// Why a request has no answer.
-enum Fault {
+#[derive(Debug)]
+pub enum Fault {
     /// The request is wrong, on every replica.
     Refused(Error),
     /// This replica's database has failed.
@@ -119,7 +145,7 @@ impl From<StateError> for Fault {
 }
 
 /// Keeps what is for the client apart from what is for the library.
-fn divide<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
+pub(crate) fn divide<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, StateError> {
     match result {
         Ok(answer) => Ok(Ok(answer)),
         Err(Fault::Refused(error)) => Ok(Err(error)),
@@ -148,7 +174,8 @@ impl Store {
         let path = opening.directory.join("meta.redb");
         let database = Database::builder().set_cache_size(cache_bytes).create(&path).map_err(failed)?;
         let store = Self {
-            database,
+            database: RwLock::new(database),
+            counts: Arc::default(),
             file: Arc::new(File::open(path)?),
             waiting: Mutex::new(None),
             observer: OnceLock::new(),
@@ -166,17 +193,36 @@ impl Store {
     /// Runs one transaction, and does not sync it.
     fn change(&self, work: impl FnOnce(&mut Writer<'_>) -> Result<(), StateError>) -> Result<(), StateError> {
         let observer = self.observer.get();
-        let mut transaction = self.database.begin_write().map_err(failed)?;
+        let mut transaction = self.database.read().begin_write().map_err(failed)?;
         transaction.set_durability(Durability::None)?;
         let mut writer = Writer::open(&transaction, observer.map(|observer| &**observer))?;
         work(&mut writer)?;
         let (head, changes) = writer.close()?;
-        let _publishing = self.publishing.write();
+        let publishing = self.publishing.write();
         transaction.commit().map_err(failed)?;
-        if let Some(observer) = observer {
-            observer.applied(head, changes);
+        let Some(observer) = observer else { return Ok(()) };
+        let wants_defragmentation = changes.wants_defragmentation;
+        observer.applied(head, changes);
+        drop(publishing);
+        if wants_defragmentation {
+            observer.defragmented(self.defragment()?);
         }
         Ok(())
+    }
+
+    /// Shrinks the file. Reads wait meanwhile. Returns `false` if a view did not end in time.
+    fn defragment(&self) -> Result<bool, StateError> {
+        let mut database = self.database.write();
+        for _ in 0..LOOKS_FOR_VIEWS {
+            match database.compact(CompactionMode::Balanced) {
+                Err(CompactionError::TransactionInProgress) => std::thread::sleep(PAUSE),
+                done => {
+                    drop(database);
+                    return done.map_err(failed).and_then(|_| self.sync()).map(|()| true);
+                }
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -203,7 +249,7 @@ impl DiskApp for Store {
 
     fn sync(&self) -> Result<(), StateError> {
         self.guarded(|| {
-            let mut transaction = self.database.begin_write().map_err(failed)?;
+            let mut transaction = self.database.read().begin_write().map_err(failed)?;
             // Otherwise the start after a crash reads the whole file.
             transaction.set_quick_repair(true);
             transaction.commit().map_err(failed)
@@ -212,9 +258,9 @@ impl DiskApp for Store {
 
     fn view(&self) -> Result<View, StateError> {
         let publishing = self.publishing.read();
-        let transaction = self.database.begin_read().map_err(failed)?;
+        let transaction = self.database.read().begin_read().map_err(failed)?;
         drop(publishing);
-        panic_is_damage(|| View::open(transaction, self.file.clone()))
+        panic_is_damage(|| View::open(transaction, self.file.clone(), self.counts.clone()))
     }
 
     fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
@@ -229,7 +275,7 @@ impl DiskApp for Store {
     }
 
     fn query(view: &View, query: RequestOp) -> Result<Self::Answer, StateError> {
-        view.guarded(|view| divide(view.answer(&query)))
+        view.guarded(|view| divide(view.answer(&query, &Rights::ALL)))
     }
 
     fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {

@@ -15,6 +15,8 @@ pub(super) type Place = (i64, u32);
 pub(super) type Sealed = &'static [u8];
 pub(super) type IndexKey = (&'static [u8], i64, u32);
 pub(super) type LeaseKey = (i64, &'static [u8]);
+/// Whether it is a user or a role, and its name.
+pub(super) type AccountKey = (u8, &'static [u8]);
 
 /// Each version of each key as a `KeyValue`, in the order of their writing.
 pub(super) const EVENTS: TableDefinition<Place, Sealed> = TableDefinition::new("events");
@@ -24,15 +26,18 @@ pub(super) const INDEX: TableDefinition<IndexKey, Sealed> = TableDefinition::new
 pub(super) const LEASES: TableDefinition<i64, Sealed> = TableDefinition::new("leases");
 /// An empty row for each key whose last version has a lease.
 pub(super) const LEASE_KEYS: TableDefinition<LeaseKey, Sealed> = TableDefinition::new("lease_keys");
-/// What each node has announced, as a `Member`.
+/// Each `User` and `Role`.
+pub(super) const ACCOUNTS: TableDefinition<AccountKey, Sealed> = TableDefinition::new("accounts");
+/// A `Member` for each node: what it has announced, or its peer URL until then if it was added before it ran.
 pub(super) const MEMBERS: TableDefinition<u64, Sealed> = TableDefinition::new("members");
 /// The one [`Head`].
 pub(super) const HEAD: TableDefinition<(), Sealed> = TableDefinition::new("head");
 /// The library's records, with its sessions. They have checksums of their own.
 pub(super) const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");
 
-/// A release raises this when it stores what earlier ones must not skip.
+/// A state gets a higher format when it first has something that earlier programs must not skip.
 pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT_WITH_ACCOUNTS: u32 = 2;
 
 /// What is true of the store as a whole.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -50,7 +55,7 @@ pub struct Head {
     pub(super) sweep_revision: i64,
     #[prost(uint32, tag = "5")]
     pub(super) sweep_position: u32,
-    /// Of all events so far, in their order.
+    /// Of all events and accounts that were written so far, in their order.
     #[prost(fixed64, tag = "6")]
     pub(super) hash: u64,
     /// What the stored events weigh.
@@ -59,6 +64,15 @@ pub struct Head {
     /// The alarms that are raised.
     #[prost(message, repeated, tag = "8")]
     pub alarms: Vec<AlarmMember>,
+    /// Counts the changes of users and roles, and of the next field.
+    #[prost(uint64, tag = "9")]
+    pub auth_revision: u64,
+    /// That count when authentication was enabled. `None` while it is off.
+    #[prost(uint64, optional, tag = "10")]
+    pub auth_enabled_at: Option<u64>,
+    /// Signs tokens.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub token_key: Bytes,
 }
 
 impl Head {
@@ -73,11 +87,24 @@ impl Head {
 
     pub(super) fn known(self) -> Result<Self, StateError> {
         match self.format {
-            FORMAT => Ok(self),
+            FORMAT | FORMAT_WITH_ACCOUNTS => Ok(self),
             format => Err(StateError::new(format!(
                 "a later release of raft-meta has written this state, in format {format}"
             ))),
         }
+    }
+
+    /// Takes the checksum of a new row into the hash.
+    pub(super) fn absorb(&mut self, checksum: u32) {
+        self.hash = (self.hash ^ u64::from(checksum)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    }
+
+    /// Gives up the history before `revision`.
+    pub(super) fn compact(&mut self, revision: i64) {
+        // The events of the revision that was the oldest have all stayed, and its deletions can go now.
+        (self.sweep_revision, self.sweep_position) =
+            (self.sweep_revision, self.sweep_position).min((self.compacted, 0));
+        self.compacted = revision;
     }
 
     /// Whether all is deleted that a compaction at `revision` has given up.
@@ -157,6 +184,7 @@ row_keys! {
     Place: (revision, position) => [&revision.to_le_bytes(), &position.to_le_bytes()];
     IndexKey: (key, revision, position) => [key, &revision.to_le_bytes(), &position.to_le_bytes()];
     LeaseKey: (id, key) => [&id.to_le_bytes(), key];
+    AccountKey: (kind, name) => [&[*kind], name];
 }
 
 fn checksum<K: RowKey>(key: &K::SelfType<'_>, content: &[u8]) -> u32 {
@@ -228,18 +256,12 @@ pub(super) fn open<'t, K: Key + 'static>(
     transaction.open_table(table).map_err(failed)
 }
 
-/// The first `most` keys of a lease, in their order.
+/// The keys of a lease, in their order.
 pub(super) fn keys_of(
     lease_keys: &impl ReadableTable<LeaseKey, Sealed>,
     lease: i64,
-    most: usize,
-) -> Result<Vec<Bytes>, StateError> {
-    let mut keys = Vec::new();
-    for row in lease_keys.range((lease, &[][..])..).map_err(failed)?.take(most) {
-        match entry::<_, ()>(row)?.0.value() {
-            (id, key) if id == lease => keys.push(Bytes::copy_from_slice(key)),
-            _ => break,
-        }
-    }
-    Ok(keys)
+) -> Result<impl Iterator<Item = Result<Bytes, StateError>>, StateError> {
+    let rows = lease_keys.range((lease, &[][..])..).map_err(failed)?.map(entry::<_, ()>);
+    let own = rows.take_while(move |row| !row.as_ref().is_ok_and(|(key, ())| key.value().0 != lease));
+    Ok(own.map(|row| Ok(Bytes::copy_from_slice(row?.0.value().1))))
 }

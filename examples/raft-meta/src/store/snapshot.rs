@@ -1,7 +1,7 @@
 //! The whole state as a stream, for a peer or a backup.
 //!
 //! It is the format as one byte, and then rows, each behind its length of four bytes: the events in their order, the leases,
-//! the members, and last the head. The index and the keys of leases are made again from the events.
+//! the members, the users, the roles, and last the head. The index and the keys of leases are made again from the events.
 
 use std::io::{Read, Write};
 
@@ -12,7 +12,7 @@ use redb::ReadableTable;
 
 use super::rows::{self, FORMAT, Head, Lease, Version, failed};
 use super::writer::Writer;
-use super::{Store, View};
+use super::{Role, Store, User, View};
 use crate::api::{KeyValue, Member};
 
 /// A restore syncs after this many bytes, so that redb can use its pages again.
@@ -22,13 +22,13 @@ const RESTORED_AT_ONCE: usize = 32 << 20;
 pub(crate) struct Row {
     /// Of an event, in its revision.
     #[prost(uint32, tag = "1")]
-    position: u32,
-    #[prost(oneof = "Content", tags = "2, 3, 4, 5")]
-    content: Option<Content>,
+    pub(super) position: u32,
+    #[prost(oneof = "Content", tags = "2, 3, 4, 5, 6, 7")]
+    pub(super) content: Option<Content>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum Content {
+pub(super) enum Content {
     #[prost(message, tag = "2")]
     Event(KeyValue),
     #[prost(message, tag = "3")]
@@ -37,6 +37,16 @@ enum Content {
     Member(Member),
     #[prost(message, tag = "5")]
     Head(Head),
+    #[prost(message, tag = "6")]
+    User(User),
+    #[prost(message, tag = "7")]
+    Role(Role),
+}
+
+impl From<Content> for Row {
+    fn from(content: Content) -> Self {
+        Self { position: 0, content: Some(content) }
+    }
 }
 
 fn later() -> StateError {
@@ -100,9 +110,38 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
     let leases = view.leases()?.into_iter().map(Content::Lease);
     let rest = leases
         .chain(view.members()?.into_iter().map(Content::Member))
+        .chain(view.users()?.into_iter().map(Content::User))
+        .chain(view.roles()?.into_iter().map(Content::Role))
         .chain([Content::Head(view.head().clone())]);
-    write_rows(&mut events.chain(rest.map(|content| Ok(Row { position: 0, content: Some(content) }))), out)?;
+    write_rows(&mut events.chain(rest.map(|content| Ok(content.into()))), out)?;
     index.next().map_or(Ok(()), |_| Err(StateError::damaged("the index names an event that is gone")))
+}
+
+/// Copies a snapshot, adds `by` to its revision, and marks all earlier ones as compacted. So each client that knows a revision
+/// up to the new one must list again. Returns the new revision.
+///
+/// # Errors
+/// If `input` is no snapshot, or `out` fails.
+pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Result<i64, StateError> {
+    let mut raised = 0;
+    let mut rows = read_rows(input)?.map(|row| {
+        let mut row = row?;
+        if let Content::Head(head) = row.content.as_mut().ok_or_else(later)? {
+            raised = head.revision.saturating_add(by);
+            if raised > i64::MAX / 2 {
+                return Err(StateError::new(format!(
+                    "the revision {} cannot be raised so far",
+                    head.revision
+                )));
+            }
+            head.revision = raised;
+            head.compact(raised);
+        }
+        Ok(row)
+    });
+    write_rows(&mut rows, out)?;
+    drop(rows);
+    Ok(raised)
 }
 
 pub(super) fn restore(store: &Store, input: &mut dyn Read) -> Result<(), StateError> {
@@ -126,6 +165,8 @@ fn restore_row(writer: &mut Writer<'_>, row: Row) -> Result<(), StateError> {
         Content::Event(kv) => writer.store(row.position, &kv, writer.keys.find(&kv.key, i64::MAX)?)?,
         Content::Lease(lease) => drop(rows::insert(&mut writer.leases, lease.id, &lease)?),
         Content::Member(member) => drop(rows::insert(&mut writer.members, member.id, &member)?),
+        Content::User(user) => writer.keep_user(&user)?,
+        Content::Role(role) => writer.keep_role(&role)?,
         Content::Head(head) => writer.head = head.known()?,
     }
     Ok(())

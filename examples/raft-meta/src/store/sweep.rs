@@ -23,10 +23,7 @@ impl Writer<'_> {
         if revision > head.revision {
             return Err(Error::FUTURE_REVISION.into());
         }
-        // The events of the revision that was the oldest have all stayed, and its deletions can go now.
-        (head.sweep_revision, head.sweep_position) =
-            (head.sweep_revision, head.sweep_position).min((head.compacted, 0));
-        head.compacted = revision;
+        head.compact(revision);
         Ok(())
     }
 

@@ -7,11 +7,12 @@ use redb::{ReadableTableMetadata, Table, WriteTransaction};
 
 use super::keyspace::{Found, Keyspace};
 use super::plan::{Single, Step, conclude};
-use super::rows::{self, Head, IndexKey, Lease, LeaseKey, Place, Sealed, Version, failed};
-use super::{Action, Changes, Command, Fault, Observer, Outcome, Page, divide};
+use super::rows::{self, AccountKey, Head, IndexKey, Lease, LeaseKey, Place, Sealed, Version, failed};
+use super::{Action, Caller, Changes, Command, Fault, Observer, Outcome, Page, Renewal, Rights, Use, divide};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
-    KeyValue, LeaseGrantRequest, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp, Span,
+    KeyValue, LeaseGrantRequest, Member, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp,
+    Span,
 };
 
 /// The bounds of a lease's time to live, in seconds.
@@ -27,6 +28,7 @@ pub(super) struct Writer<'t> {
     pub(super) leases: Table<'t, i64, Sealed>,
     lease_keys: Table<'t, LeaseKey, Sealed>,
     pub(super) members: Table<'t, u64, Sealed>,
+    pub(super) accounts: Table<'t, AccountKey, Sealed>,
     heads: Table<'t, (), Sealed>,
     records: Table<'t, &'static [u8], &'static [u8]>,
     pub(super) head: Head,
@@ -58,6 +60,7 @@ impl<'t> Writer<'t> {
             leases: rows::open(transaction, rows::LEASES)?,
             lease_keys: rows::open(transaction, rows::LEASE_KEYS)?,
             members: rows::open(transaction, rows::MEMBERS)?,
+            accounts: rows::open(transaction, rows::ACCOUNTS)?,
             heads,
             records,
             head,
@@ -95,6 +98,9 @@ impl<'t> Writer<'t> {
         let later =
             || StateError::new("a later release of raft-meta has written this command: upgrade this node");
         let (action, mut outcome) = (command.action.as_ref().ok_or_else(later)?, Outcome::default());
+        if command.process != 0 {
+            self.check_rights(action, command.caller.as_ref())?;
+        }
         if matches!(action, Action::Keys(_) | Action::Compact(_) | Action::Grant(_) | Action::Revoke(_)) {
             self.head.check_alarms(|| command.adds_data())?;
         }
@@ -102,15 +108,15 @@ impl<'t> Writer<'t> {
             Action::Keys(request) => outcome.response = self.change_keys(request, is_awaited)?,
             Action::Compact(revision) => self.compact(*revision)?,
             Action::Sweep(events) => self.sweep(*events)?,
-            Action::Grant(request) => outcome.ttls.push(self.grant(request, index)?),
+            Action::Grant(request) => outcome.ttls.push(Ok(self.grant(request, index)?)),
             Action::Revoke(id) => {
                 self.lease(*id)?.ok_or(Error::LEASE_NOT_FOUND)?;
                 self.revoke(*id)?;
             }
-            Action::Renew(renewal) => {
-                for id in &renewal.ids {
-                    let renewed = self.lease(*id)?.map(|lease| self.keep(Lease { renewed: index, ..lease }));
-                    outcome.ttls.push(renewed.unwrap_or(Ok(0))?);
+            Action::Renew(Renewal { ids, callers }) => {
+                for (number, id) in ids.iter().enumerate() {
+                    let caller = callers.get(number).filter(|caller| **caller != Caller::default());
+                    outcome.ttls.push(divide(self.renew(*id, caller, index))?);
                 }
             }
             Action::Expire(expiry) => {
@@ -122,8 +128,43 @@ impl<'t> Writer<'t> {
             }
             Action::Announce(member) => drop(rows::insert(&mut self.members, member.id, member)?),
             Action::Alarm(request) => outcome.alarm = self.change_alarm(request),
+            Action::Accounts(command) => self.change_accounts(command.change.as_ref().ok_or_else(later)?)?,
+            Action::Expect(member) => self.expect(member)?,
+            Action::Forget(id) => {
+                if rows::get::<_, Member>(&self.members, *id)?.is_some_and(|row| !row.peer_urls.is_empty()) {
+                    rows::remove(&mut self.members, *id)?;
+                }
+            }
+            Action::Defragment(_) => self.changes.wants_defragmentation |= is_awaited,
         }
         Ok(outcome)
+    }
+
+    fn rights(&self, caller: Option<&Caller>) -> Result<Rights, Fault> {
+        Rights::of(caller, &self.head, &self.accounts)
+    }
+
+    fn check_rights(&self, action: &Action, caller: Option<&Caller>) -> Result<(), Fault> {
+        match action {
+            Action::Keys(request) => self.rights(caller)?.check_request(request, &self.lease_keys),
+            Action::Grant(_) => self.rights(caller).map(drop),
+            Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, &self.lease_keys),
+            // Each of its leases has a caller of its own.
+            Action::Renew(_) => Ok(()),
+            _ => Ok(self.rights(caller)?.check_root()?),
+        }
+    }
+
+    /// Two processes must not find one id by their URL, nor one process two.
+    fn expect(&mut self, member: &Member) -> Result<(), Fault> {
+        let rows: Vec<Member> = rows::all(&self.members)?;
+        if rows.iter().any(|row| row.id != member.id && row.peer_urls == member.peer_urls) {
+            return Err(Error::URL_EXISTS.into());
+        }
+        if rows.iter().any(|row| row.id == member.id && row.peer_urls.is_empty()) {
+            return Err(Error::MEMBER_NOT_FOUND.because("it has started meanwhile: ask again").into());
+        }
+        Ok(rows::insert(&mut self.members, member.id, member).map(drop)?)
     }
 
     /// The revision that a read sees now.
@@ -230,6 +271,7 @@ impl<'t> Writer<'t> {
     fn add_event(&mut self, kv: &KeyValue, before: Option<Found>) -> Result<(), StateError> {
         self.store(self.position, kv, before)?;
         self.position += 1;
+        self.changes.events.take_if(|_| self.room_for_events == 0);
         if let Some(events) = &mut self.changes.events {
             // The bytes of the request would keep its whole command in memory.
             let own = KeyValue {
@@ -268,8 +310,7 @@ impl<'t> Writer<'t> {
             rows::insert(&mut self.lease_keys, (lease, &kv.key[..]), &())?;
         }
         self.head.used_bytes += version.bytes;
-        self.head.hash =
-            (self.head.hash ^ u64::from(checksum)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        self.head.absorb(checksum);
         Ok(())
     }
 
@@ -293,9 +334,18 @@ impl<'t> Writer<'t> {
         Ok(self.keep(Lease { id: request.id, ttl: request.ttl.max(LEAST_TTL), renewed: index })?)
     }
 
+    /// Returns the time to live, or 0 if there is no such lease.
+    fn renew(&mut self, id: i64, caller: Option<&Caller>, index: u64) -> Result<i64, Fault> {
+        self.rights(caller)?.check_lease(Use::Write, id, &self.lease_keys)?;
+        Ok(self.lease(id)?.map_or(Ok(0), |lease| self.keep(Lease { renewed: index, ..lease }))?)
+    }
+
     /// Its keys go in one revision, in their order.
     fn revoke(&mut self, id: i64) -> Result<(), StateError> {
-        while let keys = rows::keys_of(&self.lease_keys, id, DELETED_AT_ONCE)?
+        let first_keys = |writer: &Self| {
+            rows::keys_of(&writer.lease_keys, id)?.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()
+        };
+        while let keys = first_keys(self)?
             && !keys.is_empty()
         {
             for key in keys {

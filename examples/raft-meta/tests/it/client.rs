@@ -36,6 +36,7 @@ pub(crate) struct Client {
     pub(crate) place: Place,
     pub(crate) form: Form,
     pub(crate) needs_leader: bool,
+    pub(crate) token: Option<String>,
 }
 
 /// A call that is under way.
@@ -53,11 +54,17 @@ pub(crate) fn broken(cause: impl ToString) -> Error {
 
 impl Client {
     pub(crate) fn at(address: &str, form: Form) -> Self {
-        Self { place: Place::Address(address.to_owned()), form, needs_leader: false }
+        Self { place: Place::Address(address.to_owned()), form, needs_leader: false, token: None }
     }
 
     pub(crate) fn needing_a_leader(self) -> Self {
         Self { needs_leader: true, ..self }
+    }
+
+    /// The user's password is its name.
+    pub(crate) async fn logged_in(&self, name: &str) -> Self {
+        let answer = self.ok("auth/authenticate", json!({"name": name, "password": name})).await;
+        Self { token: answer["token"].as_str().map(str::to_owned), ..self.clone() }
     }
 
     /// Nothing is sent before the first answer is awaited.
@@ -67,7 +74,7 @@ impl Client {
         let answers = match &self.place {
             Place::Simulated(members, id) => members.call(*id, method, self, sent),
             Place::Address(address) => {
-                call(address.clone(), method, self.form, self.needs_leader, sent).try_flatten_stream().boxed()
+                call(address.clone(), method, self.clone(), sent).try_flatten_stream().boxed()
             }
         };
         Stream { path: method.gateway[0], form: self.form, requests, answers }
@@ -103,7 +110,11 @@ impl Client {
     /// Waits until the member takes writes, and has all earlier ones. The renewal of an unknown lease changes nothing.
     pub(crate) async fn settle(&self) {
         soon(async {
-            while self.ask("lease/keepalive", json!({"ID": -99})).await.is_err() {
+            while self
+                .ask("lease/keepalive", json!({"ID": -99}))
+                .await
+                .is_err_and(|it| it != Error::USER_EMPTY)
+            {
                 sleep(Duration::from_millis(50)).await;
             }
         })
@@ -144,8 +155,7 @@ impl Stream {
 async fn call(
     address: String,
     method: &'static Method,
-    form: Form,
-    needs_leader: bool,
+    Client { form, needs_leader, token, .. }: Client,
     requests: mpsc::UnboundedReceiver<Bytes>,
 ) -> Result<Messages, Error> {
     let socket = TcpStream::connect(&address).await.map_err(broken)?;
@@ -163,6 +173,7 @@ async fn call(
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .header("hasleader", needs_leader.to_string());
+        let head = token.into_iter().fold(head, |head, token| head.header("token", token));
         sender.send_request(head.body(body).unwrap()).await
     } else {
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
@@ -170,6 +181,7 @@ async fn call(
         let head = Request::post(format!("/v3/{}", method.gateway[0]))
             .header("host", address)
             .header("grpc-metadata-hasleader", needs_leader.to_string());
+        let head = token.into_iter().fold(head, |head, token| head.header("authorization", token));
         sender.send_request(head.body(body).unwrap()).await
     };
     let (head, body) = response.map_err(broken)?.into_parts();
@@ -218,8 +230,21 @@ fn error_of(body: &Value) -> Error {
 }
 
 fn refusal(http_status: u16, body: &[u8]) -> Error {
-    let error = error_of(&serde_json::from_slice(body).unwrap());
-    let known = [(3, 400), (5, 404), (8, 429), (9, 400), (11, 400), (14, 503), (15, 500)];
+    // etcd refuses a stream with a line of that stream.
+    let body: Value = serde_json::from_slice(body).unwrap();
+    let error = error_of(if body["error"].is_object() { &body["error"] } else { &body });
+    let known = [
+        (2, 500),
+        (3, 400),
+        (5, 404),
+        (7, 403),
+        (8, 429),
+        (9, 400),
+        (11, 400),
+        (14, 503),
+        (15, 500),
+        (16, 401),
+    ];
     assert!(known.contains(&(error.code as i32, http_status)), "{http_status}: {error:?}");
     error
 }

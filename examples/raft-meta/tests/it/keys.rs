@@ -84,27 +84,68 @@ async fn the_revision_survives_the_compaction_of_everything_and_a_power_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_whose_answer_is_lost_times_out_and_is_not_repeated() {
-    let mut unknown = 0;
+async fn a_write_during_an_election_succeeds_once() {
     for millis in 0..8 {
         let members = Members::start(millis).await;
         let [leader, follower, _] = members.roles().await;
-        let (client, put) = (members.client(follower), json!({"key": "a"}));
+        let client = members.client(follower);
+        // In every other run, the member has a session already.
+        let before = if millis % 2 == 0 { client.put("a", "").await } else { 1 };
         let crash = async {
             sleep(Duration::from_millis(2 * millis)).await;
-            members.cluster.crash(leader);
+            match millis % 3 {
+                0 => members.cluster.machine(leader).program().unwrap().pause(),
+                _ => members.cluster.crash(leader),
+            }
         };
-        let (answer, ()) = tokio::join!(client.ask("kv/put", put), crash);
+        let (one, other, ()) = tokio::join!(client.put("a", ""), client.put("a", ""), crash);
         client.settle().await;
-        let puts = number(&client.ok("kv/range", all()).await["kvs"][0]["version"]);
-        match answer {
-            Ok(_) => assert_eq!(puts, 1),
-            Err(error) if error == Error::TIMED_OUT => unknown += i32::from(puts <= 1),
-            Err(error) => assert_eq!((error, puts), (Error::NO_LEADER, 0)),
-        }
-        assert!(puts <= 1);
+        assert_eq!((one.min(other), one.max(other)), (before + 1, before + 2));
+        assert_eq!(revision(&client.ok("kv/range", all()).await), before + 2);
     }
-    assert!(unknown > 0, "no crash has hit a write");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_succeeds_after_its_members_sessions_have_expired() {
+    let members = Members::start_configured(10, Settings::default(), |config| {
+        // An hour of the usual heartbeats takes minutes.
+        (config.heartbeat_interval_ms, config.election_timeout_min_ms, config.election_timeout_max_ms) =
+            (1_500, 4_500, 8_000);
+    })
+    .await;
+    members.client(1).put("a", "").await;
+    sleep(Duration::from_secs(3_700)).await;
+    assert_eq!((members.client(2).put("a", "").await, members.client(1).put("a", "").await), (3, 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hash_of_a_revision_is_the_same_on_all_members_and_during_a_sweep() {
+    let members = Members::start(11).await;
+    let (client, puts) =
+        (members.client(1), (0..100).map(|key| json!({"request_put": {"key": key.to_string()}})));
+    let puts = json!({"success": puts.collect::<Vec<_>>()});
+    for _ in 0..8 {
+        client.ok("kv/txn", puts.clone()).await;
+    }
+    let hash = async |id, revision: i64| {
+        members
+            .client(id)
+            .ask("maintenance/hashkv", json!({"revision": revision}))
+            .await
+            .map(|it| it["hash"].clone())
+    };
+    client.ok("kv/compaction", json!({"revision": 8})).await;
+    let (at_first, size) =
+        (hash(1, 9).await, client.ok("maintenance/status", json!({})).await["dbSizeInUse"].clone());
+    client.put("a", "").await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(number(&client.ok("maintenance/status", json!({})).await["dbSizeInUse"]) < number(&size));
+    for id in IDS {
+        assert!(
+            hash(id, 9).await == at_first && hash(id, 8).await != at_first && hash(id, 0).await != at_first
+        );
+    }
+    assert_eq!((hash(1, 7).await, hash(1, 11).await), (Err(Error::COMPACTED), Err(Error::FUTURE_REVISION)));
 }
 
 #[tokio::test(start_paused = true)]

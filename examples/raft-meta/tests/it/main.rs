@@ -5,7 +5,8 @@
 //! - `plain`: the JSON in which these tests write messages. `client`: sends it, in gRPC or through the gateway.
 //! - `members`: a simulated cluster. `processes`: a real one.
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
-//! - `keys`, `watches`, `leases`, `program`, `stored`: what a recording of etcd cannot show.
+//! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
+//!   a recording of etcd cannot show.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time. In a simulation, tokio's clock is virtual.
 
@@ -14,11 +15,16 @@ mod concurrent;
 mod differ;
 mod keys;
 mod leases;
+mod lists;
+mod locks;
 mod members;
+mod moving;
+mod operating;
 mod plain;
 mod processes;
 mod program;
 mod stored;
+mod users;
 mod watches;
 
 /// The seeds that `SEEDS=FIRST..END` names, or else `usual`.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures::channel::mpsc;
-use futures::{SinkExt, StreamExt, stream};
+use futures::channel::{mpsc, oneshot};
+use futures::{SinkExt, StreamExt, TryStreamExt, stream};
 use openraft_node::adapters::simulation::{Conditions, World};
-use openraft_node::{Env, TestCluster};
+use openraft_node::{Config, Env, TestCluster};
 use parking_lot::Mutex;
-use raft_meta::server::{Answer, Encoded, Method, Server, Settings, Shared};
+use raft_meta::api::Error;
+use raft_meta::server::{Answer, Context, Credentials, Encoded, Method, Server, Settings, Shared};
 use raft_meta::store::Store;
 
 use crate::client::{Client, Messages, Place, broken};
@@ -43,23 +44,36 @@ impl Members {
     }
 
     pub(crate) async fn start_with(seed: u64, settings: Settings) -> Self {
+        Self::start_configured(seed, settings, |_| {}).await
+    }
+
+    pub(crate) async fn start_configured(seed: u64, settings: Settings, change: fn(&mut Config)) -> Self {
         let (shared, starts) = (Arc::new(Mutex::new(BTreeMap::new())), AtomicU64::new(1));
         let of_starts = shared.clone();
         let create = move |id| {
-            let settings =
-                Settings { name: format!("member-{id}"), cache_bytes: 1 << 20, ..settings.clone() };
+            let settings = Settings {
+                name: format!("member-{id}"),
+                cache_bytes: 1 << 20,
+                bcrypt_cost: 4,
+                ..settings.clone()
+            };
             let shared = Shared::new(settings, starts.fetch_add(1, Ordering::Relaxed));
             of_starts.lock().insert(id, shared.clone());
             shared.builder(id, TestCluster::<Store>::DIRECTORY)
         };
-        let cluster =
-            TestCluster::of_builders(World::new(seed, Conditions::default()), IDS, create, |_, builder| {
+        let cluster = TestCluster::of_builders(
+            World::new(seed, Conditions::default()),
+            IDS,
+            create,
+            move |_, builder| {
                 builder.config(|config| {
                     config.snapshot_every_entries = Some(SHORT_LOG / 2);
                     (config.snapshot_keep_entries, config.purge_pin_bytes) = (2, 0);
                     config.state_hash_every = Some(8);
+                    change(config);
                 })
-            });
+            },
+        );
         let members = Self { cluster, shared };
         futures::future::join_all(IDS.map(|id| members.restart(id))).await;
         members.settle().await;
@@ -80,7 +94,12 @@ impl Members {
     }
 
     pub(crate) fn client(&self, id: u64) -> Client {
-        Client { place: Place::Simulated(self.clone(), id), form: Form::Grpc, needs_leader: false }
+        Client {
+            place: Place::Simulated(self.clone(), id),
+            form: Form::Grpc,
+            needs_leader: false,
+            token: None,
+        }
     }
 
     /// The leader, and then the two others.
@@ -120,7 +139,21 @@ impl Members {
         );
     }
 
-    /// The connection has room for one answer.
+    /// Runs `work` in the process of a member that is up.
+    pub(crate) async fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        id: u64,
+        work: impl FnOnce(Server) -> F,
+    ) -> T {
+        let (tell, told) = oneshot::channel();
+        self.spawn(id, |server| {
+            let working = work(server);
+            async { drop(tell.send(working.await)) }
+        });
+        told.await.unwrap()
+    }
+
+    /// The connection has room for one answer. The call ends when its client has gone.
     pub(crate) fn call(
         &self,
         id: u64,
@@ -132,23 +165,36 @@ impl Members {
         let requests = requests.map(move |bytes| {
             Ok(if form == Form::Grpc { Encoded::Protobuf(bytes) } else { Encoded::Json(bytes) })
         });
+        let credentials = Credentials { token: client.token.clone().map(Bytes::from), common_name: None };
+        let (is_there, has_gone) = oneshot::channel::<()>();
         self.spawn(id, async move |server| {
-            let answers = method.call(server, needs_leader, requests.boxed());
-            let mut answers = answers.unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
+            let answers = method.call(server, Context { needs_leader, credentials }, requests.boxed());
+            let answers = answers.unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
+            let mut answers =
+                answers.and_then(move |answer| encode(answer, form)).take_until(has_gone).boxed();
             while let Some(answer) = answers.next().await
-                && connection.send(answer.map(|answer| encode(&*answer, form))).await.is_ok()
+                && connection.send(answer).await.is_ok()
             {}
         });
-        answers.chain(stream::iter([Err(broken("the member is down"))])).boxed()
+        let end = async move {
+            drop(is_there);
+            Err(broken("the member is down"))
+        };
+        answers.chain(stream::once(end)).boxed()
     }
 }
 
-fn encode(answer: &dyn Answer, form: Form) -> Bytes {
-    let (mut bytes, mut text) = (Vec::new(), String::new());
-    if form == Form::Grpc {
+async fn encode(answer: Box<dyn Answer>, form: Form) -> Result<Bytes, Error> {
+    let (mut bytes, mut text, stated) = (Vec::new(), String::new(), answer.protobuf_bytes());
+    let more = if form == Form::Grpc {
         answer.put_protobuf(&mut bytes);
-        return bytes.into();
-    }
-    answer.put_json(&mut text);
-    text.into()
+        answer.more_protobuf()
+    } else {
+        answer.put_json(&mut text);
+        bytes = text.into();
+        answer.more_json()
+    };
+    bytes.extend(stream::iter(more).flatten().try_collect::<Vec<_>>().await?.concat());
+    assert!(form == Form::Json || bytes.len() as u64 == stated);
+    Ok(bytes.into())
 }

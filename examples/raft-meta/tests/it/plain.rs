@@ -43,6 +43,32 @@ fn types(path: &str) -> (Encode, Decode) {
         "maintenance/status" => of::<Empty, StatusResponse>(),
         "maintenance/alarm" => of::<AlarmRequest, AlarmResponse>(),
         "maintenance/transfer-leadership" => of::<MoveLeaderRequest, Empty>(),
+        "maintenance/hash" | "maintenance/hashkv" => of::<HashKvRequest, HashKvResponse>(),
+        "maintenance/snapshot" => of::<Empty, SnapshotResponse>(),
+        "maintenance/defragment" | "auth/enable" | "auth/disable" => of::<Empty, HeaderOnly>(),
+        "cluster/member/add" => of::<MemberAddRequest, MemberAddResponse>(),
+        "cluster/member/remove" | "cluster/member/update" | "cluster/member/promote" => {
+            of::<MemberChangeRequest, MemberListResponse>()
+        }
+        "auth/status" => of::<Empty, AuthStatusResponse>(),
+        "auth/authenticate" => of::<AuthenticateRequest, AuthenticateResponse>(),
+        "auth/user/add" => of::<UserAddRequest, HeaderOnly>(),
+        "auth/user/changepw" => of::<UserChangePasswordRequest, HeaderOnly>(),
+        "auth/user/get" => of::<Name, RolesResponse>(),
+        "auth/user/list" => of::<Empty, UsersResponse>(),
+        "auth/user/delete" | "auth/role/add" => of::<Name, HeaderOnly>(),
+        "auth/user/grant" => of::<UserGrantRoleRequest, HeaderOnly>(),
+        "auth/user/revoke" => of::<UserRevokeRoleRequest, HeaderOnly>(),
+        "auth/role/get" => of::<RoleName, RoleGetResponse>(),
+        "auth/role/list" => of::<Empty, RolesResponse>(),
+        "auth/role/delete" => of::<RoleName, HeaderOnly>(),
+        "auth/role/grant" => of::<RoleGrantPermissionRequest, HeaderOnly>(),
+        "auth/role/revoke" => of::<RoleRevokePermissionRequest, HeaderOnly>(),
+        "lock/lock" => of::<LockRequest, LockResponse>(),
+        "lock/unlock" => of::<UnlockRequest, HeaderOnly>(),
+        "election/campaign" => of::<CampaignRequest, CampaignResponse>(),
+        "election/proclaim" | "election/resign" => of::<ProclaimRequest, HeaderOnly>(),
+        "election/leader" | "election/observe" => of::<LeaderRequest, LeaderResponse>(),
         _ => panic!("{path} is no call"),
     }
 }
@@ -50,7 +76,7 @@ fn types(path: &str) -> (Encode, Decode) {
 impl Form {
     pub(crate) fn encode(self, path: &str, mut request: Value) -> Bytes {
         visit(&mut request, "", &mut |name, value| {
-            if let Some(text) = value.as_str().filter(|_| has_bytes(name)) {
+            if let Some(text) = value.as_str().filter(|_| has_bytes(path, name)) {
                 let bytes: Vec<u8> = text.chars().map(|letter| letter.try_into().unwrap()).collect();
                 *value = STANDARD.encode(bytes).into();
             }
@@ -67,19 +93,20 @@ impl Form {
             Self::Json => serde_json::from_slice(&bytes).unwrap(),
         };
         visit(&mut answer, "", &mut |name, value| match value.as_str() {
-            Some(text) if has_bytes(name) => {
+            Some(text) if has_bytes(path, name) => {
                 *value =
                     STANDARD.decode(text).unwrap().into_iter().map(char::from).collect::<String>().into();
             }
             Some(text) => *value = text.parse().map_or_else(|_| value.clone(), Value::Number),
-            None => assert!(!value.is_number(), "the gateway writes {name} as a string"),
+            None => assert!(!value.is_number() || name == "hash", "the gateway writes {name} as a string"),
         });
         answer
     }
 }
 
-fn has_bytes(name: &str) -> bool {
-    matches!(name, "key" | "keys" | "range_end" | "value")
+fn has_bytes(path: &str, name: &str) -> bool {
+    let is_of_a_lock = path.starts_with("lock/") || path.starts_with("election/");
+    matches!(name, "key" | "keys" | "range_end" | "value" | "blob") || name == "name" && is_of_a_lock
 }
 
 /// Calls `look` with each value and the name of its field, the inner ones first.

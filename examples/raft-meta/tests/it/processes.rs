@@ -18,6 +18,8 @@ pub(crate) struct Processes {
     pub(crate) nodes: NodeProcesses,
     /// For clients and for peers, of each member from 0 on.
     pub(crate) addresses: Vec<[String; 2]>,
+    /// Of all URLs.
+    pub(crate) scheme: &'static str,
 }
 
 /// Runs `story` on the real clock.
@@ -30,7 +32,12 @@ impl Processes {
     pub(crate) fn new(program: impl AsRef<Path>, count: u64) -> Self {
         let addresses =
             addresses(2 * count).chunks(2).map(|two| [two[0].1.clone(), two[1].1.clone()]).collect();
-        Self { program: program.as_ref().to_owned(), nodes: NodeProcesses::default(), addresses }
+        Self {
+            program: program.as_ref().to_owned(),
+            nodes: NodeProcesses::default(),
+            addresses,
+            scheme: "http",
+        }
     }
 
     /// Starts all members, and waits until they are healthy.
@@ -41,6 +48,19 @@ impl Processes {
         processes
     }
 
+    /// Unpacks an archive of `tests/golden` into the members' directory.
+    pub(crate) fn unpack(&self, archive: &str) {
+        let archive = format!("{}/tests/golden/{archive}", env!("CARGO_MANIFEST_DIR"));
+        assert!(
+            Command::new("tar")
+                .args(["-xozf", &archive])
+                .current_dir(self.nodes.dir())
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command.env_clear().current_dir(self.nodes.dir());
@@ -49,15 +69,19 @@ impl Processes {
 
     /// A later flag comes before an earlier one.
     pub(crate) fn launch(&mut self, member: usize, flags: &[&str]) {
-        let all =
-            self.addresses.iter().enumerate().map(|(member, [_, peer])| format!("m{member}=http://{peer}"));
+        let scheme = self.scheme;
+        let all = self
+            .addresses
+            .iter()
+            .enumerate()
+            .map(|(member, [_, peer])| format!("m{member}={scheme}://{peer}"));
         let ([client, peer], mut command) = (&self.addresses[member], self.command());
         command.args([
             format!("--name=m{member}"),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
+            format!("--listen-client-urls={scheme}://{client}"),
+            format!("--advertise-client-urls={scheme}://{client}"),
+            format!("--listen-peer-urls={scheme}://{peer}"),
+            format!("--initial-advertise-peer-urls={scheme}://{peer}"),
             format!("--initial-cluster={}", all.collect::<Vec<_>>().join(",")),
         ]);
         self.nodes.start(member, command.args(flags));

@@ -26,7 +26,7 @@ async fn one_port_serves_probes_and_refuses_the_rest_in_words() {
 
     let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(50_000), "}]}".repeat(50_000));
     for (path, body, status, code) in [
-        ("/v3/auth/enable", "{}", 501, 12),
+        ("/v3/maintenance/downgrade", "{}", 501, 12),
         ("/v3alpha/kv/put", "{}", 404, 5),
         ("/v3beta/kv/put", "{}", 400, 3),
         ("/v3/kv/put", r#"{"key": "not base64!"}"#, 400, 3),
@@ -63,7 +63,7 @@ async fn one_port_serves_probes_and_refuses_the_rest_in_words() {
 }
 
 #[test]
-fn a_directory_of_etcd_and_a_flag_for_tls_are_refused_and_nothing_is_written() {
+fn a_directory_of_etcd_and_a_certificate_without_https_are_refused_and_nothing_is_written() {
     let processes = Processes::new(RAFT_META, 1);
     std::fs::create_dir_all(processes.nodes.dir().join("default.etcd/member/wal")).unwrap();
     for (line, code, words) in [
@@ -73,7 +73,12 @@ fn a_directory_of_etcd_and_a_flag_for_tls_are_refused_and_nothing_is_written() {
             2,
             "does not have this member",
         ),
-        ("--cert-file c", 2, "--cert-file is refused"),
+        (
+            "--name b --listen-client-urls http://127.0.0.1:0 --initial-cluster b=http://a:1 --initial-advertise-peer-urls http://b:1",
+            2,
+            "says http://b:1",
+        ),
+        ("--cert-file c", 2, "--cert-file would protect nothing"),
     ] {
         let output = processes.run(line);
         assert!(
@@ -120,7 +125,14 @@ async fn a_member_is_stopped_replaced_repaired_and_at_last_recovered_alone() {
 
     let removal = format!("member remove {}", member_id("m2", "etcd-cluster"));
     eventually("the removal", || processes.run(&removal).status.success().then_some(()));
-    processes.launch(2, &["--data-dir=new", "--initial-cluster-state=existing"]);
+    let joining = ["--data-dir=new", "--initial-cluster-state=existing"];
+    processes.launch(2, &joining);
+    assert_eq!(processes.nodes.wait_for_end(2).code(), Some(1));
+    assert!(processes.nodes.log(2).contains("add it with `etcdctl member add`"));
+    clients[0]
+        .ok("cluster/member/add", json!({"peerURLs": [format!("http://{}", processes.addresses[2][1])]}))
+        .await;
+    processes.launch(2, &joining);
     processes.wait_for(2);
     assert_eq!(clients[2].get("a").await, "a-value-to-find");
     let listed = clients[0].ok("cluster/member/list", json!({"linearizable": true})).await;
@@ -176,6 +188,9 @@ async fn of_two_members_that_are_restored_from_one_backup_only_one_serves() {
     processes.launch(1, &["--data-dir=r1"]);
     assert_eq!(processes.nodes.wait_for_end(1).code(), Some(1));
     assert!(processes.nodes.log(1).contains("m0 of --initial-cluster is in another one"));
+    processes.nodes.stop(0, "TERM");
+    processes.launch(1, &["--data-dir=r1"]);
+    assert_eq!(processes.nodes.wait_for_end(1).code(), Some(1));
 }
 
 #[tokio::test]

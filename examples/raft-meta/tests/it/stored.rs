@@ -2,7 +2,7 @@
 
 use openraft_node::DiskSuite;
 use raft_meta::api::{Error, Json, LeaseGrantRequest, RequestOp};
-use raft_meta::store::{Action, Renewal, Store};
+use raft_meta::store::{AccountChange, AccountCommand, Action, Renewal, Store};
 use serde_json::{Value, json};
 
 use crate::plain::{Form, list, written};
@@ -24,7 +24,10 @@ fn the_store_passes_the_conformance_suite() {
         let action = match number % 16 {
             0 => Action::Grant(LeaseGrantRequest { id: lease, ttl: 5 }),
             2 | 11 => put(lease),
-            4 => Action::Renew(Renewal { ids: vec![lease] }),
+            4 => Action::Renew(Renewal { ids: vec![lease], callers: Vec::new() }),
+            5 => {
+                Action::Accounts(AccountCommand { change: Some(AccountChange::AddRole(number.to_string())) })
+            }
             6 => Action::Keys(operation(json!({"request_delete_range": {"key": key, "range_end": "z"}}))),
             9 => Action::Compact(number.cast_signed() / 3),
             10 | 13 => Action::Sweep(2),
@@ -44,10 +47,8 @@ fn the_store_passes_the_conformance_suite() {
 /// `tests/golden/make.sh` says what they have.
 #[tokio::test]
 async fn a_directory_and_a_backup_of_release_0_3_0_open_whole() {
-    let (mut processes, archive) =
-        (Processes::new(RAFT_META, 1), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/0.3.0.tar.gz"));
-    let mut tar = std::process::Command::new("tar");
-    assert!(tar.args(["-xozf", archive]).current_dir(processes.nodes.dir()).status().unwrap().success());
+    let mut processes = Processes::new(RAFT_META, 1);
+    processes.unpack("0.3.0.tar.gz");
     processes.ok(&format!("restore backup --data restored --id 1 --address {}", processes.addresses[0][1]));
     for (directory, revisions) in [("member", &[3, 4, 5, 6, 6, 7][..]), ("restored", &[3, 4, 5])] {
         processes.launch(0, &["--data-dir", directory]);
@@ -60,6 +61,28 @@ async fn a_directory_and_a_backup_of_release_0_3_0_open_whole() {
         assert_eq!(client.get("a").await, "synced");
         let lease = client.ok("lease/timetolive", json!({"ID": 7, "keys": true})).await;
         assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!(1_000_000), &json!(["leased"])));
+        processes.nodes.stop(0, "TERM");
+    }
+}
+
+/// `tests/golden/make-users.sh` says what they have.
+#[tokio::test]
+async fn a_directory_and_a_snapshot_of_release_0_3_0_with_users_open_whole() {
+    let mut processes = Processes::new(RAFT_META, 1);
+    processes.unpack("0.3.0-users.tar.gz");
+    processes.ok(&format!("restore saved --data restored --id 1 --address {}", processes.addresses[0][1]));
+    for (directory, users, members) in
+        [("member", json!(["ada", "bob", "root"]), 2), ("restored", json!(["ada", "root"]), 1)]
+    {
+        processes.launch(0, &["--data-dir", directory]);
+        processes.wait_for(0);
+        let client = processes.client(0, Form::Grpc);
+        let (root, ada) = (client.logged_in("root").await, client.logged_in("ada").await);
+        assert_eq!(root.ok("auth/user/list", json!({})).await["users"], users);
+        assert_eq!(list(&ada.ok("cluster/member/list", json!({})).await["members"]).len(), members);
+        assert_eq!(ada.get("a").await, "of ada");
+        assert_eq!(ada.ask("kv/range", json!({"key": "b"})).await, Err(Error::PERMISSION_DENIED));
+        assert!(root.get("b").await.is_null());
         processes.nodes.stop(0, "TERM");
     }
 }

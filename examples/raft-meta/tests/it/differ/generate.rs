@@ -13,7 +13,7 @@ const KEYS: [&str; 12] =
 const LEASES: [i64; 4] = [1, 2, -3, i64::MAX];
 
 pub(crate) fn script(seed: u64, length: usize) -> Vec<Step> {
-    let (mut dice, mut steps) = (Dice(SmallRng::seed_from_u64(seed)), Vec::new());
+    let (mut dice, mut steps) = (Dice::new(seed), Vec::new());
     let end = || Step::new("events", json!({}));
     while steps.len() < length {
         let id = json!(steps.len() + 1);
@@ -36,15 +36,23 @@ pub(crate) fn script(seed: u64, length: usize) -> Vec<Step> {
     steps
 }
 
-struct Dice(SmallRng);
+pub(super) struct Dice(pub(super) SmallRng);
 
 impl Dice {
-    fn one_of<T: Clone + Into<Value>>(&mut self, values: &[T]) -> Value {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(SmallRng::seed_from_u64(seed))
+    }
+
+    pub(super) fn one_of<T: Clone + Into<Value>>(&mut self, values: &[T]) -> Value {
         values.choose(&mut self.0).unwrap().clone().into()
     }
 
     /// Adds each field so many times in a hundred.
-    fn with<const N: usize>(&mut self, mut request: Value, fields: [(&str, u32, Value); N]) -> Value {
+    pub(super) fn with<const N: usize>(
+        &mut self,
+        mut request: Value,
+        fields: [(&str, u32, Value); N],
+    ) -> Value {
         for (name, percent, value) in fields {
             if self.0.random_ratio(percent, 100) {
                 request[name] = value;

@@ -6,10 +6,11 @@
 //!
 //! # Layout
 //!
-//! - `script`: steps, and their files. `generate`: the script of a seed.
+//! - `script`: steps, and their files. `generate`, `accounts`: the scripts of a seed.
 //! - `play`: sends a script, and leaves out of the answers what may differ.
 //! - `disturb`: what happens to our cluster between two steps.
 
+mod accounts;
 mod disturb;
 mod generate;
 mod play;
@@ -22,6 +23,7 @@ use serde_json::{Value, json};
 use self::disturb::{Counts, Disturbed};
 use self::script::Step;
 use crate::members::simulate;
+use crate::moving::{save, start_from};
 use crate::plain::Form;
 use crate::processes::{Processes, RAFT_META, in_real_time};
 
@@ -40,7 +42,7 @@ fn of_simulation(steps: &[Step], seed: u64, one_in: u32) -> (Vec<Value>, Counts)
 
 /// The answers of a new process.
 fn of_process(program: &str, form: Form, steps: &[Step]) -> Vec<Value> {
-    let processes = Processes::start(program, 1, &[]);
+    let processes = Processes::start(program, 1, &["--bcrypt-cost=4"]);
     in_real_time(play::play(steps, &mut processes.client(0, form)))
 }
 
@@ -89,6 +91,7 @@ rules! {
 }
 
 const RECORDED_SEEDS: [u64; 3] = [1, 2, 3];
+const RECORDED_ACCOUNTS: &str = "seeds/accounts.txt";
 const RECORDED_STEPS: usize = 400;
 
 #[test]
@@ -97,6 +100,12 @@ fn leader_changes_snapshots_and_restarts_change_no_answer() {
         .map(|seed| replay(&format!("seeds/{seed}.txt"), |steps| of_simulation(steps, seed, 16)));
     let has = |count: fn(&Counts) -> u32| runs.iter().map(count).sum::<u32>() > 0;
     assert!(has(|it| it.transfers) && has(|it| it.restarts) && has(|it| it.snapshots), "{runs:?}");
+}
+
+#[test]
+fn users_and_roles_allow_what_they_do_in_etcd() {
+    replay(RECORDED_ACCOUNTS, |steps| of_simulation(steps, 1, 50));
+    replay(RECORDED_ACCOUNTS, |steps| (of_process(RAFT_META, Form::Json, steps), ()));
 }
 
 #[test]
@@ -140,18 +149,32 @@ fn etcd() -> String {
     std::env::var("ETCD").expect("ETCD must name the program of etcd 3.5")
 }
 
+/// Earlier releases, such as that of Debian 13, let nested transactions and leases pass without permission. So only the recorded
+/// answers about users are compared then.
+fn etcd_checks_all_permissions() -> bool {
+    let said =
+        String::from_utf8(std::process::Command::new(etcd()).arg("--version").output().unwrap().stdout)
+            .unwrap();
+    let version: Vec<u32> =
+        said.split_whitespace().nth(2).unwrap().split('.').filter_map(|part| part.parse().ok()).collect();
+    version[..] >= [3, 5, 30][..]
+}
+
 /// `SEEDS=4..54` chooses others.
 #[test]
 #[ignore = "needs etcd"]
 fn beside_etcd_seeds_get_the_same_answers() {
-    for seed in crate::seeds(4..6) {
+    let of_keys = crate::seeds(4..6).map(|seed| (seed, generate::script(seed, 1_000)));
+    let of_users = crate::seeds(4..6)
+        .filter(|_| etcd_checks_all_permissions())
+        .map(|seed| (seed, accounts::script(seed, 400)));
+    for (seed, steps) in of_keys.chain(of_users) {
         let form = if seed % 2 == 0 { Form::Grpc } else { Form::Json };
         let compare = |steps: &[Step]| {
             let wanted = of_process(&etcd(), form, steps);
             difference(steps, &wanted, &of_process(RAFT_META, form, steps))
                 .or_else(|| difference(steps, &wanted, &of_simulation(steps, seed, 50).0))
         };
-        let steps = generate::script(seed, 1_000);
         if let Some((at, words)) = compare(&steps) {
             eprintln!("seed {seed}, {words}\nshrinking");
             let steps = shrink(steps, at, |steps| Some(compare(steps)?.0));
@@ -166,14 +189,35 @@ fn beside_etcd_seeds_get_the_same_answers() {
 #[ignore = "needs etcd"]
 fn beside_etcd_the_recorded_answers_are_its_own() {
     let rules = RULES.iter().map(|name| (format!("rules/{name}.txt"), None));
-    for (path, seed) in rules.chain(RECORDED_SEEDS.map(|seed| (format!("seeds/{seed}.txt"), Some(seed)))) {
+    let seeds = RECORDED_SEEDS
+        .map(|seed| (format!("seeds/{seed}.txt"), Some(generate::script(seed, RECORDED_STEPS))));
+    let accounts = (RECORDED_ACCOUNTS.to_owned(), Some(accounts::script(1, 2 * RECORDED_STEPS)));
+    for (path, steps) in rules.chain(seeds).chain(etcd_checks_all_permissions().then_some(accounts)) {
         if std::env::var_os("RECORD").is_some() {
-            let steps = seed.map_or_else(
-                || script::read(&recorded(&path)).0,
-                |seed| generate::script(seed, RECORDED_STEPS),
-            );
+            let steps = steps.unwrap_or_else(|| script::read(&recorded(&path)).0);
             script::write(&recorded(&path), &steps, &of_process(&etcd(), Form::Grpc, &steps));
         }
         replay(&path, |steps| (of_process(&etcd(), Form::Json, steps), ()));
+    }
+}
+
+/// Two scripts follow each other, and we take over from etcd between them.
+#[test]
+#[ignore = "needs etcd"]
+fn beside_etcd_an_imported_snapshot_goes_on_as_etcd_does() {
+    for seed in crate::seeds(4..6) {
+        let (old, mut new) = (Processes::start(etcd(), 1, &[]), Processes::new(RAFT_META, 1));
+        let mut clients = in_real_time(async {
+            let mut client = old.client(0, Form::Grpc);
+            play::play(&generate::script(seed, 500), &mut client).await;
+            save(&client, &new.nodes.dir().join("etcd.db")).await;
+            [client, start_from(&mut new, "import etcd.db")]
+        });
+        let past = (1..400).map(|revision| json!({"key": "\0", "range_end": "\0", "revision": revision}));
+        let mut steps: Vec<_> = past.map(|range| Step::new("kv/range", range)).collect();
+        // It does not know the compacted revision, so it could begin a watch before that.
+        steps.extend(generate::script(seed + 1, 300).into_iter().filter(|step| step.path != "watch"));
+        let [wanted, got] = clients.each_mut().map(|client| in_real_time(play::play(&steps, client)));
+        difference(&steps, &wanted, &got).inspect(|(_, words)| panic!("seed {seed}, {words}"));
     }
 }

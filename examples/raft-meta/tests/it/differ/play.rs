@@ -25,6 +25,7 @@ impl Stage for Client {
 struct Player {
     present: i64,
     compacted: i64,
+    token: Option<String>,
     watchers: BTreeMap<i64, Watcher>,
     /// In gRPC, all watchers share stream 0. The gateway of etcd reads a request to its end first, so each has its own there.
     streams: BTreeMap<i64, Stream>,
@@ -44,7 +45,16 @@ pub(crate) async fn play(steps: &[Step], stage: &mut impl Stage) -> Vec<Value> {
     let (mut player, mut answers) = (Player { present: 1, ..Player::default() }, Vec::new());
     for Step { path, request } in steps {
         let client = stage.next_client(matches!(&**path, "watch" | "events" | "close")).await;
+        let client = Client { token: player.token.clone(), ..client };
         let mut answer = match &**path {
+            "login" => {
+                let mut answer = player
+                    .call(&Client { token: None, ..client }, "auth/authenticate", request.clone())
+                    .await;
+                player.token = answer["token"].take().as_str().map(str::to_owned);
+                answer
+            }
+            "logout" => player.token.take().is_some().into(),
             "watch" => player.watch(&client, player.resolve(request)).await,
             "events" | "close" => player.end_watchers(&client, path == "close").await,
             // Only a shrunk script has this.
@@ -58,6 +68,10 @@ pub(crate) async fn play(steps: &[Step], stage: &mut impl Stage) -> Vec<Value> {
 }
 
 fn normalize(name: &str, value: &mut Value) {
+    // Enabling authentication counts here, and not in etcd.
+    if name == "authRevision" {
+        *value = (number(value) > 0).into();
+    }
     if let Some(items) = value.as_array_mut().filter(|_| matches!(name, "keys" | "leases")) {
         items.sort_by_key(Value::to_string);
     }

@@ -2,7 +2,7 @@
 //!
 //! A step is a call's path in the gateway, and its request in plain JSON. `watch` adds a watcher, which must name an id that no
 //! other has. `events` ends all watchers, and its answer is what they have got. `close` is `events` after the client has closed
-//! its half of the stream.
+//! its half of the stream. After `login`, the steps have that user's token, until `logout`.
 //!
 //! So that steps can be left out, a revision may be `"@present-2"`, `"@compacted+0"` or `"@between+1"`. `"@bytes+9"` is a
 //! value of nine bytes, and a list with `"@times+9"` at its start has its next item nine times.

@@ -1,20 +1,23 @@
-//! The calls about members and their health.
+//! The calls about one member: its health, its hash, its backup and its file.
 
 use std::time::Duration;
 
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use openraft_node::{Consistency, WriteError};
 
 use super::Server;
+use super::seal::Seal;
 use crate::api::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, ETCD_VERSION, Empty, Error, Member,
-    MemberListRequest, MemberListResponse, MoveLeaderRequest, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, ETCD_VERSION, Empty, Error,
+    HashKvRequest, HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, SnapshotResponse, StatusResponse,
 };
 use crate::store::{Action, Head};
 
 const ANNOUNCES_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl Server {
-    fn announcement(&self) -> Member {
+    pub(super) fn announcement(&self) -> Member {
         let settings = &self.shared.settings;
         Member {
             id: self.id(),
@@ -31,24 +34,16 @@ impl Server {
         }
         self.shared.change(|state| state.is_announced = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
-    }
-
-    /// Lists the members of the library's cluster, with what they have announced.
-    pub async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Error> {
-        let consistency = if request.linearizable { Consistency::Linearizable } else { Consistency::Stale };
-        let mut announced = self.read(consistency, |view| view.members()).await?;
-        announced.insert(0, self.announcement());
-        let members = self.node.status().members.into_iter().map(|member| Member {
-            id: member.id,
-            peer_urls: vec![format!("http://{}", member.address)],
-            is_learner: !member.voter,
-            ..announced.iter().find(|known| known.id == member.id).cloned().unwrap_or_default()
-        });
-        Ok(MemberListResponse { header: self.header(0), members: members.collect() })
+        self.warn_of_open_peer_port();
     }
 
     /// Says how this member stands. It asks no other.
     pub async fn status(&self, _: Empty) -> Result<StatusResponse, Error> {
+        self.read_as_caller(Consistency::Stale, |_, rights| Ok(rights.check_root()?)).await?;
+        self.own_status().await
+    }
+
+    pub(super) async fn own_status(&self) -> Result<StatusResponse, Error> {
         let (head, file_bytes) =
             self.read(Consistency::Stale, |view| Ok((view.head().clone(), view.file_bytes()?))).await?;
         let (status, header) = (self.node.status(), self.header(head.revision));
@@ -98,7 +93,7 @@ impl Server {
                 alarms: outcome.alarm.into_iter().collect(),
             });
         }
-        let head = self.read(Consistency::Linearizable, |view| Ok(view.head().clone())).await?;
+        let head = self.read_as_caller(Consistency::Linearizable, |view, _| Ok(view.head().clone())).await?;
         let mut alarms = self.alarms(&head);
         alarms.retain(|alarm| request.alarm() == AlarmType::None || alarm.alarm == request.alarm);
         Ok(AlarmResponse { header: self.header(head.revision), alarms })
@@ -110,6 +105,7 @@ impl Server {
         if status.leader != Some(status.id) {
             return Err(Error::NOT_LEADER);
         }
+        self.check_root(Consistency::Stale).await?;
         if !status.members.iter().any(|member| member.id == request.target_id && member.voter) {
             return Err(Error::BAD_TRANSFEREE);
         }
@@ -121,6 +117,68 @@ impl Server {
             }
             Err(error @ WriteError::Refused { .. }) => Err(Error::BAD_TRANSFEREE.because(error)),
             Err(error) => Err(Error::TIMED_OUT.because(error)),
+        }
+    }
+
+    /// A hash of this member's keys and their history. It reads them all.
+    pub async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error> {
+        self.check_root(Consistency::Stale).await?;
+        let reading = self.read_as_caller(Consistency::Stale, move |view, _| {
+            Ok((view.head().revision, view.head().compacted, view.hash_of_keys(request.revision)?))
+        });
+        let (revision, compact_revision, hash) = reading.await?;
+        Ok(HashKvResponse { header: self.header(revision), hash, compact_revision })
+    }
+
+    /// The same at the last revision.
+    pub async fn hash(&self, _: Empty) -> Result<HashKvResponse, Error> {
+        Ok(HashKvResponse { compact_revision: 0, ..self.hash_kv(HashKvRequest::default()).await? })
+    }
+
+    /// A backup, with the end that etcdctl expects. It has every write that was acknowledged before.
+    pub async fn snapshot(
+        self,
+        _: Empty,
+    ) -> Result<BoxStream<'static, Result<SnapshotResponse, Error>>, Error> {
+        self.check_state()?;
+        self.check_root(Consistency::Linearizable).await?;
+        let backup = self.node.raft_node().backup(Consistency::Linearizable).await;
+        let pieces = backup
+            .map_err(|error| Error::TIMED_OUT.because(error))?
+            .map_err(|error| Error::TIMED_OUT.because(error));
+        let sealed = stream::try_unfold(Some((pieces, Seal::default())), async |saving| {
+            let Some((mut pieces, mut seal)) = saving else { return Ok(None) };
+            let Some(blob) = pieces.try_next().await? else {
+                return Ok(Some((SnapshotResponse { remaining_bytes: 0, blob: seal.end().into() }, None)));
+            };
+            seal.update(&blob);
+            Ok(Some((SnapshotResponse { remaining_bytes: 0, blob }, Some((pieces, seal)))))
+        });
+        Ok(sealed.boxed())
+    }
+
+    /// Shrinks this member's file. It answers nothing meanwhile, so a leader hands over first.
+    pub async fn defragment(&self, _: Empty) -> Result<HeaderOnly, Error> {
+        self.check_root(Consistency::Linearizable).await?;
+        let status = self.node.status();
+        if status.leader == Some(status.id)
+            && status.members.iter().any(|member| member.voter && member.id != status.id)
+        {
+            self.node.transfer_leader(None).await.map_err(|error| Error::TIMED_OUT.because(error))?;
+        }
+        let (before, _) = self.shared.state().defragmentations;
+        let outcome = self.write(Action::Defragment(Empty {})).await?;
+        tokio::select! {
+            biased;
+            () = self.shared.until(|state| state.defragmentations.0 > before) => {}
+            error = self.interruption(false) => return Err(error),
+        }
+        match self.shared.state().defragmentations {
+            (_, true) => Ok(HeaderOnly { header: self.header(outcome.revision) }),
+            (_, false) => Err(Error::new(
+                tonic::Code::Aborted,
+                "a backup, a snapshot or a long read uses the file: try again later",
+            )),
         }
     }
 }

@@ -1,0 +1,186 @@
+#!/usr/bin/env bash
+# raft-meta beside etcd: three processes of each on loopback and on the same disk, under the same clients in gRPC (`meta-load`).
+#
+#   ETCD=/opt/etcd/etcd benches/meta.sh                    # all of it, about 10 minutes after the build
+#   ETCD=/opt/etcd/etcd PLOT=plot.svg benches/meta.sh requests watch
+#
+# The parts are requests, watch, list, compaction, memory and restart. Each begins with empty clusters. The speed of a shared machine
+# changes within seconds, so each load goes to one system right after the other, ROUNDS (3) times. The table has the medians, also of
+# the rounds' factors. A factor above 1 is in raft-meta's favour. Clients use the leader. Both have their defaults, but for etcd's quota.
+#
+# With BUILT=1, nothing is built. Needs curl, 20 GiB of memory, and 30 GiB in DIR (by default under target/). Ends no process but its own.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+rounds=${ROUNDS:-3} built=${CARGO_TARGET_DIR:-target}/release
+declare -A program=([etcd]=${ETCD:?must name the program of etcd} [raft-meta]=$built/raft-meta) base=([etcd]=27100 [raft-meta]=27200) pids=()
+version=$("$ETCD" --version | sed -n 's/^etcd Version: //p')
+[ -n "${BUILT:-}" ] || cargo build --release --locked -q -p raft-meta --features load
+
+end_all() {
+    [ ${#pids[@]} -eq 0 ] || { kill -KILL "${pids[@]}" && wait "${pids[@]}"; } 2>/dev/null || true
+    pids=()
+}
+. benches/scratch.sh meta-bench
+
+# start SYSTEM MEMBER
+start() {
+    local first=${base[$1]} n cluster=
+    for n in 1 2 3; do cluster+=${cluster:+,}n$n=http://127.0.0.1:$((first + 10 + n)); done
+    "${program[$1]}" --name "n$2" --data-dir "$dir/data/$1-$2" --log-level error --quota-backend-bytes $((8 << 30)) --initial-cluster "$cluster" \
+        --{listen,advertise}-client-urls="http://127.0.0.1:$((first + $2))" \
+        --{listen,initial-advertise}-peer-urls="http://127.0.0.1:$((first + 10 + $2))" >>"$dir/$1-$2.log" 2>&1 &
+    pids[$1$2]=$!
+}
+
+# The number of the member of the system $1 that leads.
+leader() {
+    local n end=$((SECONDS + 120))
+    while [ $SECONDS -lt $end ]; do
+        for n in 1 2 3; do
+            if curl -fs -m 5 "http://127.0.0.1:$((base[$1] + n))/metrics" | grep -x 'etcd_server_is_leader 1' >/dev/null; then echo $n && return; fi
+        done
+        sleep 0.2
+    done
+    return 1
+}
+
+# load SYSTEM LOAD OPTIONS...: prints the rate, the 99th percentile and the greatest time.
+load() {
+    "$built/meta-load" "$2" "127.0.0.1:$((base[$1] + $(leader "$1")))" "${@:3}"
+    sync
+}
+
+# Starts both systems empty, and fills them with these options.
+anew() {
+    local system n
+    end_all
+    rm -rf "$dir/data"
+    for system in etcd raft-meta; do
+        for n in 1 2 3; do start $system $n; done
+        load $system fill --clients 4 "$@" >/dev/null
+    done
+}
+
+# measure WHAT COMMAND...: the command gets each system in turn, and prints figures. WHAT names them, with `|` between, and `-`
+# for one to leave out. A name with "a second" is better if it is greater.
+measure() {
+    local round
+    for ((round = 0; round < rounds; round++)); do
+        printf '%s\t%s\t%s\n' "$1" "$("$2" etcd "${@:3}")" "$("$2" raft-meta "${@:3}")" | tee -a "$dir/measured" >&2
+    done
+}
+
+# The anonymous memory of the process $1, in MiB.
+memory_of() {
+    awk '/^RssAnon/ { print int($2 / 1024) }' "/proc/$1/status"
+}
+
+part_requests() {
+    local clients
+    anew --keys 10000
+    measure "gets a second, 64 clients|p99 of those, ms" load get --seconds 2
+    for clients in 1 64 1000; do
+        measure "puts a second, $clients at once|p99 of those, ms" load put --clients $clients --seconds 2
+    done
+    for clients in 1 64 1000; do
+        measure "transactions of 2 KiB a second, $clients at once|p99 of those, ms" load txn --clients $clients --value-bytes 2048 --seconds 2
+    done
+}
+
+part_watch() {
+    anew --keys 10000
+    measure "events a second to 1,000 watchers" load watch --clients 1000 --seconds 2
+}
+
+# Adds by how much the leader's memory has risen at most.
+list_with_memory() {
+    local pid=${pids[$1$(leader "$1")]} before most now
+    before=$(memory_of "$pid") most=$before
+    load "$1" list >"$dir/listed" &
+    while kill -0 $! 2>/dev/null; do
+        now=$(memory_of "$pid") most=$((now > most ? now : most))
+        sleep 0.02
+    done
+    echo "$(<"$dir/listed") $((most > before ? most - before : 1))"
+}
+
+part_list() {
+    anew --keys 100000 --value-bytes 1024
+    # Memory that a list has taken stays with the process, so only the first one shows it.
+    rounds=1 measure "-|-|-|memory for a list of 100,000 keys of 1 KiB, MiB" list_with_memory
+    measure "keys a second in such a list" load list
+    measure "keys a second in pages of 500" load list --page 500
+}
+
+# The slowest put of one client, without and with a compaction of 100,000 versions.
+compaction() {
+    load "$1" fill --clients 4 --keys 100000 --value-bytes 1024 >/dev/null
+    echo "$(load "$1" put --clients 1 --seconds 3 --keys 100000 | cut -d' ' -f3) $(load "$1" compact --keys 100000 | cut -d' ' -f3)"
+}
+
+part_compaction() {
+    anew --keys 100000 --value-bytes 1024
+    measure "slowest put, ms|slowest put during a compaction, ms" compaction
+}
+
+leaders_memory() {
+    memory_of "${pids[$1$(leader "$1")]}"
+}
+
+part_memory() {
+    anew --keys 1000000
+    rounds=1 measure "memory with 1,000,000 keys, MiB" leaders_memory
+}
+
+# Kills a follower, and reads from it as soon as it has started again. The system has its files in memory.
+part_restart() {
+    local round system n figures
+    anew --keys 670000 --value-bytes 3000
+    for ((round = 0; round < rounds; round++)); do
+        figures=
+        for system in etcd raft-meta; do
+            n=$(($(leader $system) % 3 + 1))
+            { kill -KILL "${pids[$system$n]}" && wait "${pids[$system$n]}"; } 2>/dev/null || true
+            start $system $n
+            figures+=$'\t'$("$built/meta-load" first "127.0.0.1:$((base[$system] + n))")
+        done
+        echo "-|first read after kill -9 with 2 GB, ms$figures" | tee -a "$dir/measured" >&2
+    done
+}
+
+[ $# -gt 0 ] || set -- requests watch list compaction memory restart
+for part in "$@"; do "part_$part"; done
+
+awk -F '\t' -v version="$version" -v plot="${PLOT:-/dev/null}" '
+function median(list, values, count, i, j, kept) {
+    count = split(list, values, " ")
+    for (i = 2; i <= count; i++)
+        for (j = i; j > 1 && values[j - 1] + 0 > values[j] + 0; j--) { kept = values[j]; values[j] = values[j - 1]; values[j - 1] = kept }
+    return values[int((count + 1) / 2)]
+}
+{
+    split($2, theirs, " "); split($3, ours, " ")
+    for (column = 1; column <= split($1, names, "|"); column++) {
+        if (names[column] == "-") continue
+        if (!(($1, column) in row)) { row[$1, column] = ++rows; name[rows] = names[column] }
+        at = row[$1, column]
+        etcd[at] = etcd[at] " " theirs[column]; meta[at] = meta[at] " " ours[column]
+        factor[at] = factor[at] " " (names[column] ~ /a second/ ? ours[column] / theirs[column] : theirs[column] / ours[column])
+    }
+}
+END {
+    print "| | raft-meta | etcd " version " | factor |\n|---|---|---|---|"
+    for (at = 1; at <= rows; at++) {
+        times = median(factor[at])
+        printf "| %s | %s | %s | %.1f |\n", name[at], median(meta[at]), median(etcd[at]), times
+        if (name[at] ~ /^p99/) continue
+        y = 34 + 22 * bars++; width = 40 * log(times) / log(2); width = width > 280 ? 280 : width < -110 ? -110 : width
+        drawn = drawn sprintf("<text x=\"340\" y=\"%d\" text-anchor=\"end\">%s</text>", y + 12, name[at]) \
+            sprintf("<rect x=\"%d\" y=\"%d\" width=\"%d\" height=\"16\" fill=\"%s\"/>", width < 0 ? 460 + width : 460, y, width < 0 ? -width : width, width < 0 ? "#c0622b" : "#2b6cb0") \
+            sprintf("<text x=\"%d\" y=\"%d\">%.1f</text>\n", 465 + (width < 0 ? 0 : width), y + 12, times)
+    }
+    printf "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"790\" height=\"%d\" font-family=\"sans-serif\" font-size=\"13\">\n", 42 + 22 * bars >plot
+    printf "<rect width=\"100%%\" height=\"100%%\" fill=\"white\"/><path d=\"M460 28V%d\" stroke=\"#444\"/>\n", 36 + 22 * bars >plot
+    printf "<text x=\"460\" y=\"18\" text-anchor=\"middle\" font-weight=\"bold\">How many times better than etcd %s (logarithmic)</text>\n%s</svg>\n", version, drawn >plot
+}' "$dir/measured"

@@ -1,0 +1,235 @@
+//! `meta-load`: the clients of `benches/meta.sh`, for raft-meta and for etcd alike.
+//!
+//! Each client has one request under way. The program prints one line: a rate, and the 99th percentile and the greatest of
+//! the times in milliseconds.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // It measures real time.
+
+mod wire;
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::{Parser, ValueEnum};
+use futures::future::try_join_all;
+use raft_meta::api::*;
+
+use self::wire::{Connection, Failure};
+
+/// Clients share so many connections.
+const CONNECTIONS: usize = 10;
+
+#[derive(Clone, Parser)]
+#[command(about = "Puts load on a server of etcd's API that is there to be thrown away")]
+struct Options {
+    load: Load,
+    /// HOST:PORT.
+    target: String,
+    #[arg(long, default_value_t = 64)]
+    clients: usize,
+    #[arg(long, default_value_t = 3.0)]
+    seconds: f64,
+    #[arg(long, default_value_t = 10_000)]
+    keys: usize,
+    #[arg(long, default_value_t = 256)]
+    value_bytes: usize,
+    /// For `list`: the keys of a page. 0 is all.
+    #[arg(long, default_value_t = 0)]
+    page: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Load {
+    /// Writes each key once, a hundred in a transaction.
+    Fill,
+    Put,
+    /// Changes a key if its revision is the one last seen, as Kubernetes does.
+    Txn,
+    /// Reads a key linearizably.
+    Get,
+    /// Reads all keys once. The rate is keys.
+    List,
+    /// Each client watches all keys, and eight others write. The rate is the events that arrive.
+    Watch,
+    /// One client writes while the whole history is compacted.
+    Compact,
+    /// Reads a key as soon as the server answers. The time counts from the start of this program.
+    First,
+}
+
+fn key(number: usize) -> Bytes {
+    format!("/registry/pods/default/pod-{number:09}").into()
+}
+
+fn all() -> RangeRequest {
+    RangeRequest {
+        key: "/registry/pods/".into(),
+        range_end: "/registry/pods0".into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn revision_of(header: Option<ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}
+
+impl Options {
+    /// One client, until `end`. Returns the time of each request.
+    async fn client(
+        self,
+        number: usize,
+        mut connection: Connection,
+        end: Instant,
+    ) -> Result<Vec<Duration>, Failure> {
+        let (value, mut times, mut seen) = (Bytes::from(vec![b'v'; self.value_bytes]), Vec::new(), 0);
+        let put = |key| PutRequest { key, value: value.clone(), ..PutRequest::default() };
+        for round in (number..).step_by(self.clients) {
+            let began = Instant::now();
+            // The step is a prime, so neighbours in time are none in the store.
+            let spread = key(round * 7_919 % self.keys);
+            match self.load {
+                Load::Fill if 100 * round >= self.keys => break,
+                Load::Fill => {
+                    let success = (100 * round..self.keys.min(100 * round + 100))
+                        .map(|at| put(key(at)).into())
+                        .collect();
+                    connection
+                        .call::<Empty>("KV/Txn", TxnRequest { success, ..TxnRequest::default() })
+                        .await?;
+                }
+                _ if began >= end => break,
+                Load::Get => {
+                    let found: RangeResponse = connection
+                        .call("KV/Range", RangeRequest { key: spread, ..RangeRequest::default() })
+                        .await?;
+                    found.kvs.first().ok_or("a key is missing")?;
+                }
+                Load::Txn => {
+                    let (key, target) = (key(number), CompareTarget::Mod.into());
+                    let txn = TxnRequest {
+                        compare: vec![Compare {
+                            key: key.clone(),
+                            target,
+                            mod_revision: Some(seen),
+                            ..Compare::default()
+                        }],
+                        success: vec![put(key.clone()).into()],
+                        failure: vec![RangeRequest { key, ..RangeRequest::default() }.into()],
+                    };
+                    let mut answer: TxnResponse = connection.call("KV/Txn", txn).await?;
+                    let found = answer.responses.pop().and_then(|it| it.response_range?.kvs.pop());
+                    seen = found.map_or(revision_of(answer.header), |kv| kv.mod_revision);
+                }
+                _ => _ = connection.call::<Empty>("KV/Put", put(spread)).await?,
+            }
+            times.push(began.elapsed());
+        }
+        Ok(times)
+    }
+
+    async fn clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
+        let end = Instant::now() + Duration::from_secs_f64(self.seconds);
+        let clients = (0..self.clients).zip(connections.iter().cycle());
+        let clients = clients
+            .map(|(number, connection)| tokio::spawn(self.clone().client(number, connection.clone(), end)));
+        Ok(try_join_all(clients).await?.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    async fn list(&self, mut connection: Connection) -> Result<usize, Failure> {
+        let (mut request, mut keys) = (RangeRequest { limit: self.page, ..all() }, 0);
+        loop {
+            let page: RangeResponse = connection.call("KV/Range", request.clone()).await?;
+            keys += page.kvs.len();
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(keys) };
+            request.key = [&last.key[..], &[0]].concat().into();
+            request.revision =
+                if request.revision == 0 { revision_of(page.header) } else { request.revision };
+        }
+    }
+
+    /// Returns when each watcher has had each event.
+    async fn watch(&self, connections: &[Connection]) -> Result<usize, Failure> {
+        let RangeRequest { key, range_end, .. } = all();
+        let create_request = Some(WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() });
+        let requests =
+            vec![WatchRequest { create_request, ..WatchRequest::default() }; self.clients / CONNECTIONS];
+        let mut streams = Vec::new();
+        for mut connection in connections.iter().cloned() {
+            let mut stream = connection.begin("Watch/Watch", &requests).await?;
+            for _ in &requests {
+                stream.next::<Empty>().await?;
+            }
+            streams.push(stream);
+        }
+        let events = Cell::new(0);
+        let reading = try_join_all(streams.into_iter().map(async |mut stream| {
+            while let message = stream.next::<WatchResponse>().await?
+                && !message.canceled
+            {
+                events.set(events.get() + message.events.len());
+            }
+            Err::<(), Failure>("a watcher was canceled".into())
+        }));
+        let writing = async {
+            let writers = Self { clients: 8, ..self.clone() };
+            let expected = writers.clients(&[Connection::open(&self.target).await?]).await?.len()
+                * requests.len()
+                * CONNECTIONS;
+            while events.get() < expected {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            Ok(expected)
+        };
+        tokio::select! {
+            ended = reading => ended.map(|_| 0),
+            events = writing => events,
+        }
+    }
+
+    async fn compact(&self, mut connection: Connection) -> Result<Vec<Duration>, Failure> {
+        let now: RangeResponse =
+            connection.call("KV/Range", RangeRequest { key: key(0), ..RangeRequest::default() }).await?;
+        let (writer, mut times) = (Self { clients: 1, seconds: 0.05, ..self.clone() }, Vec::new());
+        let request = CompactionRequest { revision: revision_of(now.header), physical: true };
+        let connections = [connection.clone()];
+        let compacting = tokio::spawn(async move { connection.call::<Empty>("KV/Compact", request).await });
+        while !compacting.is_finished() {
+            times.extend(writer.clients(&connections).await?);
+        }
+        compacting.await?.map(|_| times)
+    }
+
+    async fn first_read(&self) -> Result<(), Failure> {
+        let request = RangeRequest { key: key(0), ..RangeRequest::default() };
+        let found: RangeResponse = Connection::open(&self.target).await?.call("KV/Range", request).await?;
+        found.kvs.first().map(drop).ok_or("the key is missing".into())
+    }
+}
+
+// One thread leaves the other core to the servers.
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Failure> {
+    let (options, start) = (Options::parse(), Instant::now());
+    while options.load == Load::First
+        && let Err(failure) = options.first_read().await
+    {
+        (start.elapsed().as_secs() < 600).then_some(()).ok_or(failure)?;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let until_first = start.elapsed();
+    let connections = try_join_all((0..CONNECTIONS).map(|_| Connection::open(&options.target))).await?;
+    let began = Instant::now();
+    let counted = |times: Vec<Duration>| (times.len(), times);
+    let (count, mut times) = match options.load {
+        Load::First => (0, vec![until_first]),
+        Load::List => (options.list(connections[0].clone()).await?, vec![began.elapsed()]),
+        Load::Watch => (options.watch(&connections).await?, vec![began.elapsed()]),
+        Load::Compact => counted(options.compact(connections[0].clone()).await?),
+        _ => counted(options.clients(&connections).await?),
+    };
+    let rate = count as f64 / began.elapsed().as_secs_f64();
+    times.sort_unstable();
+    let millis = |at: usize| times.get(at).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3);
+    println!("{rate:.0} {:.2} {:.2}", millis(times.len() * 99 / 100), millis(times.len().saturating_sub(1)));
+    Ok(())
+}

@@ -1,0 +1,232 @@
+//! Who a client is, and the calls about users and roles.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use openraft_node::Consistency;
+use openraft_node::adapters::system::thread::spawn_blocking;
+use openraft_node::adapters::system::{random, unix_seconds};
+use tonic::Code;
+
+use super::tokens::{Claim, Token};
+use super::{Credentials, Server};
+use crate::api::{
+    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, Error, HeaderOnly, Name,
+    RoleGetResponse, RoleGrantPermissionRequest, RoleName, RoleRevokePermissionRequest, RolesResponse,
+    UserAddRequest, UserChangePasswordRequest, UserGrantRoleRequest, UserRevokeRoleRequest, UsersResponse,
+};
+use crate::store::{AccountChange, AccountCommand, Action, Caller, User};
+
+/// bcrypt ignores what comes after these.
+const MOST_PASSWORD_BYTES: usize = 72;
+
+fn draw<const BYTES: usize>() -> Result<[u8; BYTES], Error> {
+    random().map_err(|error| Error::new(Code::Internal, format!("the system has no random numbers: {error}")))
+}
+
+macro_rules! changes {
+    ($($(#[$about:meta])* $name:ident($request:ty) => $change:expr;)*) => {$(
+        $(#[$about])*
+        pub async fn $name(&self, request: $request) -> Result<HeaderOnly, Error> {
+            self.change_accounts($change(request)).await
+        }
+    )*};
+}
+
+impl Server {
+    /// This member, for the client that has shown `credentials`. A token comes before a certificate. Whether the user exists,
+    /// and what it may do, is checked with each read and write.
+    pub(super) async fn serving(self, credentials: Credentials) -> Result<Self, Error> {
+        let caller = match (credentials.token, credentials.common_name) {
+            (Some(token), _) => Some(self.owner_of(&token).await?.unwrap_or(Caller::WITH_BAD_TOKEN)),
+            (None, name) => name.map(|name| Caller { name: name.to_string(), login: None }),
+        };
+        Ok(Self { caller: caller.map(Into::into), ..self })
+    }
+
+    async fn owner_of(&self, token: &[u8]) -> Result<Option<Caller>, Error> {
+        let Some(token) = Token::parse(token) else { return Ok(None) };
+        // Another member has issued it, and may know a newer key.
+        if self.shared.state().head.auth_revision < token.claim.login {
+            self.node.raft_node().confirm_read(Consistency::Linearizable).await?;
+        }
+        let (key, ttl) =
+            (self.shared.state().head.token_key.clone(), self.shared.settings.token_ttl.as_secs());
+        let is_valid = token.is_signed_with(&key)
+            && token.claim.cluster == self.cluster_id()
+            && self.shared.token_uses.lock().admit(&token, unix_seconds(), ttl);
+        Ok(is_valid.then_some(Caller { name: token.claim.user, login: Some(token.claim.login) }))
+    }
+
+    /// Fails unless the client may do everything.
+    pub(super) async fn check_root(&self, consistency: Consistency) -> Result<(), Error> {
+        if consistency == Consistency::Stale {
+            self.caught_up().await?;
+        }
+        self.read_as_caller(consistency, |_, rights| Ok(rights.check_root()?)).await
+    }
+
+    /// bcrypt is slow on purpose, so only a few run at a time.
+    async fn with_bcrypt<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = self.shared.bcrypt_turns.clone().acquire_owned().await;
+        let done = spawn_blocking(move || (work(), turn)).await;
+        done.map(|(result, _)| result).map_err(|_| Error::STOPPED)
+    }
+
+    /// `hashed` counts if there is no `password`.
+    async fn hash_password(&self, password: String, hashed: &str) -> Result<Bytes, Error> {
+        self.check_root(Consistency::Linearizable).await?;
+        if password.is_empty() && !hashed.is_empty() {
+            let hash = STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok());
+            let hash = hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
+            return hash
+                .map(Bytes::from)
+                .ok_or_else(|| Error::malformed("hashedPassword is no hash of bcrypt in base64"));
+        }
+        if password.len() > MOST_PASSWORD_BYTES {
+            return Err(Error::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
+        }
+        let (cost, salt) = (self.shared.settings.bcrypt_cost, draw()?);
+        let hash = self.with_bcrypt(move || bcrypt::hash_with_salt(password, cost, salt)).await?;
+        Ok(hash.map_err(|error| Error::new(Code::Internal, error.to_string()))?.to_string().into())
+    }
+
+    /// Checks a password, and gives a token.
+    pub async fn authenticate(&self, request: AuthenticateRequest) -> Result<AuthenticateResponse, Error> {
+        let AuthenticateRequest { name, password } = request;
+        let (head, user) = self
+            .read(Consistency::Linearizable, move |view| Ok((view.head().clone(), view.user(&name)?)))
+            .await?;
+        head.auth_enabled_at.ok_or(Error::AUTH_NOT_ENABLED)?;
+        let user = user.filter(User::has_password).ok_or(Error::AUTH_FAILED)?;
+        let hash = String::from_utf8_lossy(&user.password).into_owned();
+        if !self.with_bcrypt(move || bcrypt::verify(password, &hash).unwrap_or(false)).await? {
+            tracing::info!(user = user.name, "a client has given a wrong password");
+            return Err(Error::AUTH_FAILED);
+        }
+        // If the password has changed meanwhile, this token is too old already.
+        let claim = Claim {
+            user: user.name,
+            login: head.auth_revision,
+            issued: unix_seconds(),
+            cluster: self.cluster_id(),
+        };
+        Ok(AuthenticateResponse {
+            header: self.header(head.revision),
+            token: Token::sign(claim, &head.token_key).text(),
+        })
+    }
+
+    async fn change_accounts(&self, change: AccountChange) -> Result<HeaderOnly, Error> {
+        let command = AccountCommand { change: Some(change) };
+        self.check_size(&command)?;
+        Ok(HeaderOnly { header: self.header(self.write(Action::Accounts(command)).await?.revision) })
+    }
+
+    changes! {
+        /// Lets everybody do everything, and ends all tokens.
+        auth_disable(Empty) => AccountChange::Disable;
+        /// Deletes a user.
+        user_delete(Name) => |user: Name| AccountChange::DeleteUser(user.name);
+        /// Gives a role to a user.
+        user_grant_role(UserGrantRoleRequest) => AccountChange::GrantRole;
+        /// Takes a role from a user.
+        user_revoke_role(UserRevokeRoleRequest) => AccountChange::RevokeRole;
+        /// Adds a role.
+        role_add(Name) => |role: Name| AccountChange::AddRole(role.name);
+        /// Deletes a role, and takes it from all users.
+        role_delete(RoleName) => |role: RoleName| AccountChange::DeleteRole(role.role);
+        /// Gives a permission to a role.
+        role_grant_permission(RoleGrantPermissionRequest) => AccountChange::GrantPermission;
+        /// Takes a permission from a role.
+        role_revoke_permission(RoleRevokePermissionRequest) => AccountChange::RevokePermission;
+    }
+
+    /// From now on, clients must say who they are.
+    pub async fn auth_enable(&self, _: Empty) -> Result<HeaderOnly, Error> {
+        let enabled = self.change_accounts(AccountChange::Enable(draw::<32>()?.to_vec().into())).await;
+        enabled.inspect(|_| self.warn_of_open_peer_port())
+    }
+
+    pub(super) fn warn_of_open_peer_port(&self) {
+        if !self.shared.settings.peers_use_tls && self.shared.state().head.auth_enabled_at.is_some() {
+            tracing::warn!(
+                "clients must log in, but whoever reaches the port for peers can read and change everything: give it https"
+            );
+        }
+    }
+
+    /// Adds a user.
+    pub async fn user_add(&self, request: UserAddRequest) -> Result<HeaderOnly, Error> {
+        let mut user = User { name: request.name, options: request.options, ..User::default() };
+        if user.has_password() {
+            user.password = self.hash_password(request.password, &request.hashed_password).await?;
+        }
+        self.change_accounts(AccountChange::AddUser(user)).await
+    }
+
+    /// Gives a user another password.
+    pub async fn user_change_password(
+        &self,
+        request: UserChangePasswordRequest,
+    ) -> Result<HeaderOnly, Error> {
+        let mut user = User { name: request.name, ..User::default() };
+        if !request.password.is_empty() || !request.hashed_password.is_empty() {
+            user.password = self.hash_password(request.password, &request.hashed_password).await?;
+        }
+        self.change_accounts(AccountChange::SetPassword(user)).await
+    }
+
+    /// Says whether authentication is enabled.
+    pub async fn auth_status(&self, _: Empty) -> Result<AuthStatusResponse, Error> {
+        let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+            Ok(rights.check_root().map(|()| view.head().clone())?)
+        });
+        let head = reading.await?;
+        let (enabled, auth_revision) = (head.auth_enabled_at.is_some(), head.auth_revision + 1);
+        Ok(AuthStatusResponse { header: self.header(head.revision), enabled, auth_revision })
+    }
+
+    /// Lists the roles of a user.
+    pub async fn user_get(&self, Name { name }: Name) -> Result<RolesResponse, Error> {
+        let reading = self.read_as_caller(Consistency::Linearizable, move |view, rights| {
+            rights.check_own(|user| user.name == name)?;
+            Ok((view.head().revision, view.user(&name)?.ok_or(Error::USER_NOT_FOUND)?))
+        });
+        reading
+            .await
+            .map(|(revision, user)| RolesResponse { header: self.header(revision), roles: user.roles })
+    }
+
+    /// Lists the permissions of a role.
+    pub async fn role_get(&self, RoleName { role }: RoleName) -> Result<RoleGetResponse, Error> {
+        let reading = self.read_as_caller(Consistency::Linearizable, move |view, rights| {
+            rights.check_own(|user| user.has_role(&role))?;
+            Ok((view.head().revision, view.role(&role)?.ok_or(Error::ROLE_NOT_FOUND)?))
+        });
+        reading
+            .await
+            .map(|(revision, role)| RoleGetResponse { header: self.header(revision), perm: role.permissions })
+    }
+
+    /// Lists the users.
+    pub async fn user_list(&self, _: Empty) -> Result<UsersResponse, Error> {
+        let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+            rights.check_root()?;
+            Ok((view.head().revision, view.users()?.into_iter().map(|user| user.name).collect()))
+        });
+        reading.await.map(|(revision, users)| UsersResponse { header: self.header(revision), users })
+    }
+
+    /// Lists the roles.
+    pub async fn role_list(&self, _: Empty) -> Result<RolesResponse, Error> {
+        let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+            rights.check_root()?;
+            Ok((view.head().revision, view.roles()?.into_iter().map(|role| role.name).collect()))
+        });
+        reading.await.map(|(revision, roles)| RolesResponse { header: self.header(revision), roles })
+    }
+}

@@ -1,0 +1,258 @@
+//! Locks and elections. Both are a queue of keys: the oldest key under a name holds the lock, or leads.
+//!
+//! They use transactions and watches with the client's own rights, and the same keys as etcd's clients. So a client of these
+//! calls and `etcdctl lock` exclude each other.
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tonic::Code;
+
+use super::Server;
+use crate::api::{
+    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, Error, Filter, HeaderOnly,
+    KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
+    ProclaimRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
+    UnlockRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+
+/// The time to live of a lease that the client has left to the server, in seconds.
+const USUAL_TTL: i64 = 60;
+
+/// The first key of the queue `name`, in this order of their creation.
+fn queue(name: &[u8], order: SortOrder) -> RangeRequest {
+    RangeRequest {
+        key: [name, b"/"].concat().into(),
+        range_end: [name, b"0"].concat().into(),
+        limit: 1,
+        sort_order: order.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// Carries out `then` if `key` was created at `revision`. With 0, it must be missing.
+fn if_created(key: &Bytes, revision: i64, then: Vec<RequestOp>) -> TxnRequest {
+    let target = CompareTarget::Create.into();
+    let compare =
+        vec![Compare { key: key.clone(), target, create_revision: Some(revision), ..Compare::default() }];
+    TxnRequest { compare, success: then, failure: Vec::new() }
+}
+
+fn deletion(key: &Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() }
+}
+
+/// What the last operation of a transaction has read.
+fn last_read(mut answer: TxnResponse) -> Option<KeyValue> {
+    answer.responses.pop()?.response_range?.kvs.pop()
+}
+
+fn proof_of(request: &ProclaimRequest) -> Result<&LeaderKey, Error> {
+    request.leader.as_ref().ok_or_else(|| Error::new(Code::Unknown, "\"leader\" field must be provided"))
+}
+
+/// Takes a key out of its queue if its call ends before its turn. Otherwise it would block the queue as long as its lease lasts.
+struct Waiting {
+    server: Server,
+    /// `None` if the key stays.
+    withdrawal: Option<TxnRequest>,
+    /// Whether an earlier call has written the key too.
+    is_repeated: bool,
+    /// The key that was last seen before it.
+    before: Option<KeyValue>,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        let Some(mut withdrawal) = self.withdrawal.take() else { return };
+        // The earlier call may have had its turn, unless a key is still before this one.
+        if self.is_repeated {
+            let Some(before) = &self.before else { return };
+            withdrawal.compare.extend(if_created(&before.key, before.create_revision, Vec::new()).compare);
+        }
+        let server = self.server.clone();
+        self.server.shared.env.spawn("withdrawal", async move { drop(server.txn(withdrawal).await) });
+    }
+}
+
+impl Server {
+    /// Waits until the client holds a lock.
+    pub async fn lock(&self, LockRequest { name, lease }: LockRequest) -> Result<LockResponse, Error> {
+        let CampaignResponse { header, leader } =
+            self.campaign(CampaignRequest { name, lease, value: Bytes::new() }).await?;
+        Ok(LockResponse { header, key: leader.unwrap_or_default().key })
+    }
+
+    /// Gives up a lock.
+    pub async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<HeaderOnly, Error> {
+        Ok(HeaderOnly { header: self.delete_range(deletion(&key)).await?.header })
+    }
+
+    /// Waits until the client leads.
+    pub async fn campaign(
+        &self,
+        CampaignRequest { name, lease, value }: CampaignRequest,
+    ) -> Result<CampaignResponse, Error> {
+        let lease = match lease {
+            0 => self.lease_grant(LeaseGrantRequest { ttl: USUAL_TTL, id: 0 }).await?.id,
+            given => given,
+        };
+        let own = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        let key = Bytes::from([&name[..], own.as_bytes()].concat());
+        // A call that is repeated writes the key again, and keeps its place. So the withdrawal of the first one misses it.
+        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+        let success = vec![put.into(), RangeRequest { key: key.clone(), ..RangeRequest::default() }.into()];
+        let entered =
+            last_read(self.txn(TxnRequest { success, ..TxnRequest::default() }).await?).unwrap_or_default();
+        let mut withdrawal = if_created(&key, entered.create_revision, vec![deletion(&key).into()]);
+        let (target, mod_revision) = (CompareTarget::Mod.into(), Some(entered.mod_revision));
+        withdrawal.compare.push(Compare { key: key.clone(), target, mod_revision, ..Compare::default() });
+        let mut waiting = Waiting {
+            server: self.clone(),
+            withdrawal: Some(withdrawal),
+            is_repeated: entered.version > 1,
+            before: None,
+        };
+        let leader = LeaderKey { name, key, rev: entered.create_revision, lease };
+        let revision = tokio::select! {
+            biased;
+            error = self.interruption(false) => return Err(error),
+            revision = self.await_turn(&leader, &mut waiting.before) => revision?,
+        };
+        waiting.withdrawal = None;
+        Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) })
+    }
+
+    /// Returns a revision at which `own` exists, and no key before it. `last_seen` gets the key for which it waits.
+    async fn await_turn(&self, own: &LeaderKey, last_seen: &mut Option<KeyValue>) -> Result<i64, Error> {
+        loop {
+            // No key has a revision below 2, so this bound is never 0.
+            let earlier =
+                RangeRequest { max_create_revision: own.rev - 1, ..queue(&own.name, SortOrder::Descend) };
+            let answer = self.txn(if_created(&own.key, own.rev, vec![earlier.into()])).await?;
+            if !answer.succeeded {
+                return Err(Error::new(Code::Unknown, "mutex: session is expired"));
+            }
+            let revision = answer.header.as_ref().map_or(0, |header| header.revision);
+            let Some(before) = last_read(answer) else { return Ok(revision) };
+            *last_seen = Some(before.clone());
+            let ends = [before.key, own.key.clone()].map(|key| WatchCreateRequest {
+                key,
+                start_revision: revision + 1,
+                filters: vec![Filter::NoPut.into()],
+                ..WatchCreateRequest::default()
+            });
+            self.news_of(ends.into()).try_next().await?;
+        }
+    }
+
+    /// The messages that have events, or say that a watcher has ended.
+    fn news_of(&self, watchers: Vec<WatchCreateRequest>) -> BoxStream<'static, Result<WatchResponse, Error>> {
+        let requests = watchers
+            .into_iter()
+            .map(|it| Ok(WatchRequest { create_request: Some(it), ..WatchRequest::default() }));
+        let news =
+            self.clone().watch(stream::iter(requests).boxed()).try_filter_map(
+                async |message| match message {
+                    WatchResponse { created: true, canceled: true, cancel_reason, .. } => {
+                        Err(Error::new(Code::Unknown, cancel_reason))
+                    }
+                    message => Ok(Some(message).filter(|message| !message.created)),
+                },
+            );
+        news.boxed()
+    }
+
+    /// Changes the value of a leader.
+    pub async fn proclaim(&self, request: ProclaimRequest) -> Result<HeaderOnly, Error> {
+        let LeaderKey { key, rev, .. } = proof_of(&request)?;
+        let put = PutRequest {
+            key: key.clone(),
+            value: request.value.clone(),
+            ignore_lease: true,
+            ..PutRequest::default()
+        };
+        // A missing key compares as 0.
+        match self.txn(if_created(key, (*rev).max(1), vec![put.into()])).await? {
+            TxnResponse { succeeded: true, header, .. } => Ok(HeaderOnly { header }),
+            _ => Err(Error::new(Code::Unknown, "election: not leader")),
+        }
+    }
+
+    /// Ends a leadership, if it still lasts.
+    pub async fn resign(&self, request: ProclaimRequest) -> Result<HeaderOnly, Error> {
+        let LeaderKey { key, rev, .. } = proof_of(&request)?;
+        Ok(HeaderOnly { header: self.txn(if_created(key, *rev, vec![deletion(key).into()])).await?.header })
+    }
+
+    /// Says who leads.
+    pub async fn leader(&self, LeaderRequest { name }: LeaderRequest) -> Result<LeaderResponse, Error> {
+        let answer = self.leader_at(&name, 0).await?;
+        answer.kv.is_some().then_some(answer).ok_or_else(|| Error::new(Code::Unknown, "election: no leader"))
+    }
+
+    async fn leader_at(&self, name: &[u8], revision: i64) -> Result<LeaderResponse, Error> {
+        // What a watcher has seen, this member has.
+        let mut answer = self
+            .range(RangeRequest { revision, serializable: revision > 0, ..queue(name, SortOrder::Ascend) })
+            .await?;
+        Ok(LeaderResponse {
+            header: if revision > 0 { self.header(revision) } else { answer.header },
+            kv: answer.kvs.pop(),
+        })
+    }
+
+    /// Tells of each leader, and of each of its values. If a compaction overtakes the client, the stream ends with that error.
+    pub async fn observe(
+        self,
+        LeaderRequest { name }: LeaderRequest,
+    ) -> Result<BoxStream<'static, Result<LeaderResponse, Error>>, Error> {
+        let first = self.leader_at(&name, 0).await?;
+        let RangeRequest { key, range_end, .. } = queue(&name, SortOrder::None);
+        let start_revision = first.header.as_ref().map_or(0, |header| header.revision) + 1;
+        let news = self.news_of(vec![WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..WatchCreateRequest::default()
+        }]);
+        let events = news.and_then(async |message| match message {
+            WatchResponse { canceled: false, events, .. } => {
+                Ok(stream::iter(events.into_iter().filter_map(|event| event.kv).map(Ok)))
+            }
+            WatchResponse { compact_revision: 0, cancel_reason, .. } => {
+                Err(Error::new(Code::PermissionDenied, cancel_reason))
+            }
+            _ => Err(Error::COMPACTED),
+        });
+        let observer =
+            Observer { server: self, name, leader: first.kv.clone(), events: events.try_flatten().boxed() };
+        let later = stream::try_unfold(observer, async |mut observer| {
+            Ok(observer.next().await?.map(|next| (next, observer)))
+        });
+        Ok(stream::iter(first.kv.is_some().then_some(Ok(first))).chain(later).boxed())
+    }
+}
+
+struct Observer {
+    server: Server,
+    name: Bytes,
+    leader: Option<KeyValue>,
+    events: BoxStream<'static, Result<KeyValue, Error>>,
+}
+
+impl Observer {
+    async fn next(&mut self) -> Result<Option<LeaderResponse>, Error> {
+        while let Some(written) = self.events.try_next().await? {
+            if self.leader.as_ref().is_none_or(|leader| leader.key == written.key) {
+                let answer = self.server.leader_at(&self.name, written.mod_revision).await?;
+                if std::mem::replace(&mut self.leader, answer.kv.clone()) != answer.kv && answer.kv.is_some()
+                {
+                    return Ok(Some(answer));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,194 @@
+//! The calls that list and change members.
+//!
+//! The library admits only a node that runs. So a member that is added is first only *expected*: a row with its id and peer
+//! URL. Its process asks for that row, and joins. The quorum grows when it has caught up.
+
+use openraft_node::axum::extract::State;
+use openraft_node::axum::http::StatusCode;
+use openraft_node::axum::routing::get;
+use openraft_node::axum::{Json, Router};
+use openraft_node::{BasicNode, Consistency, MembershipChange, Node, WriteError};
+use serde::{Deserialize, Serialize};
+
+use super::{Server, Url};
+use crate::api::{
+    Error, Member, MemberAddRequest, MemberAddResponse, MemberChangeRequest, MemberListRequest,
+    MemberListResponse,
+};
+use crate::store::{Action, Store};
+
+/// On the port for peers.
+pub const EXPECTED_PATH: &str = "/raft-meta/v1/expected";
+
+/// The answer of [`EXPECTED_PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Expected {
+    /// The cluster's name.
+    pub cluster: String,
+    /// All members, also those that have not run yet: id, address for peers, and whether it is to be a learner.
+    pub members: Vec<(u64, String, bool)>,
+}
+
+/// The route [`EXPECTED_PATH`].
+pub fn peer_routes(node: Node<Store>) -> Router {
+    let expected = async |State(node): State<Node<Store>>| {
+        let rows =
+            node.read_with(Consistency::Linearizable, |view| view.guarded(|view| view.members())).await;
+        let rows = rows.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+        let (status, address) = (node.status(), |url: String| Some(url.parse::<Url>().ok()?.address));
+        let joined = status
+            .members
+            .into_iter()
+            .map(|member| (member.id, member.address, !member.voter && !member.promote));
+        let expected = rows
+            .into_iter()
+            .filter_map(|mut row| Some((row.id, address(row.peer_urls.pop()?)?, row.is_learner)));
+        Ok::<_, (StatusCode, String)>(Json(Expected {
+            cluster: status.cluster,
+            members: joined.chain(expected).collect(),
+        }))
+    };
+    Router::new().route(EXPECTED_PATH, get(expected)).with_state(node)
+}
+
+/// A member, and whether it has joined.
+type Listed = (Member, bool);
+
+/// `refusal` stands for any reason for which the library declines a change.
+fn unless_done<T>(changed: Result<T, WriteError>, refusal: Error) -> Result<(), Error> {
+    changed.map(drop).map_err(|error| match error {
+        WriteError::Refused { .. } => refusal.because(error),
+        error => error.into(),
+    })
+}
+
+impl Server {
+    /// The members of the library's cluster with what they have announced, and those that are expected.
+    fn listed(&self, mut rows: Vec<Member>) -> Vec<Listed> {
+        let (joined, is_tls) = (self.node.status().members, self.shared.settings.peers_use_tls);
+        rows.insert(0, self.announcement());
+        let mut members: Vec<_> = joined
+            .iter()
+            .map(|member| Member {
+                id: member.id,
+                peer_urls: vec![Url { is_tls, address: member.address.clone() }.to_string()],
+                is_learner: !member.voter,
+                ..rows.iter().find(|row| row.id == member.id).cloned().unwrap_or_default()
+            })
+            .map(|member| (member, true))
+            .collect();
+        rows.retain(|row| !row.peer_urls.is_empty() && joined.iter().all(|member| member.id != row.id));
+        members.extend(rows.into_iter().map(|row| (row, false)));
+        members.sort_by_key(|(member, _)| member.id);
+        members
+    }
+
+    /// Lists the members.
+    pub async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Error> {
+        let consistency = if request.linearizable { Consistency::Linearizable } else { Consistency::Stale };
+        Ok(self.list_of(self.read_as_caller(consistency, |view, _| Ok(view.members()?)).await?))
+    }
+
+    fn list_of(&self, rows: Vec<Member>) -> MemberListResponse {
+        MemberListResponse {
+            header: self.header(0),
+            members: self.listed(rows).into_iter().map(|(member, _)| member).collect(),
+        }
+    }
+
+    async fn before_a_change(&self) -> Result<Vec<Listed>, Error> {
+        let rows = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+            rights.check_root()?;
+            Ok(view.members()?)
+        });
+        Ok(self.listed(rows.await?))
+    }
+
+    /// The change is made, so this does not fail: this member may be the one that was removed.
+    async fn after_a_change(&self) -> MemberListResponse {
+        let rows = match self.read(Consistency::Linearizable, |view| view.members()).await {
+            Err(_) => self.read(Consistency::Stale, |view| view.members()).await,
+            rows => rows,
+        };
+        self.list_of(rows.unwrap_or_default())
+    }
+
+    /// The one URL of `urls`, which no member but `id` may have.
+    fn free_url(&self, urls: &[String], id: u64, members: &[Listed]) -> Result<Url, Error> {
+        let [url] = urls else { return Err(Error::BAD_URLS.because("a member has one URL for its peers")) };
+        let url: Url = url.parse().map_err(|wanted| Error::BAD_URLS.because(wanted))?;
+        if url.is_tls != self.shared.settings.peers_use_tls {
+            return Err(Error::BAD_URLS.because("all members use https for their peers, or none"));
+        }
+        match members.iter().any(|(member, _)| member.id != id && member.peer_urls == [url.to_string()]) {
+            true => Err(Error::URL_EXISTS),
+            false => Ok(url),
+        }
+    }
+
+    /// Expects a new member.
+    pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
+        // Ids are exact also as numbers of JavaScript.
+        let id = self.shared.draw_id().unsigned_abs() >> 10 | 1;
+        let url = self.free_url(&request.peer_urls, id, &self.before_a_change().await?)?;
+        let member = Member {
+            id,
+            peer_urls: vec![url.to_string()],
+            is_learner: request.is_learner,
+            ..Member::default()
+        };
+        self.write(Action::Expect(member.clone())).await?;
+        let MemberListResponse { header, members } = self.after_a_change().await;
+        Ok(MemberAddResponse { header, member: Some(member), members })
+    }
+
+    /// Removes a member.
+    pub async fn member_remove(
+        &self,
+        MemberChangeRequest { id, .. }: MemberChangeRequest,
+    ) -> Result<MemberListResponse, Error> {
+        find(&self.before_a_change().await?, id)?;
+        self.write(Action::Forget(id)).await?;
+        // It may have joined just now.
+        unless_done(self.node.remove_member(id).await, Error::TOO_FEW_MEMBERS)?;
+        let mut answer = self.after_a_change().await;
+        answer.members.retain(|member| member.id != id);
+        Ok(answer)
+    }
+
+    /// Gives a member another peer URL.
+    pub async fn member_update(&self, request: MemberChangeRequest) -> Result<MemberListResponse, Error> {
+        let members = self.before_a_change().await?;
+        let url = self.free_url(&request.peer_urls, request.id, &members)?;
+        match find(&members, request.id)? {
+            (member, false) => drop(
+                self.write(Action::Expect(Member { peer_urls: vec![url.to_string()], ..member.clone() }))
+                    .await?,
+            ),
+            (member, true) => {
+                let change = MembershipChange::SetNodes([(member.id, BasicNode::new(url.address))].into());
+                unless_done(self.node.raft_node().change_members(change).await, Error::TOO_FEW_MEMBERS)?;
+            }
+        }
+        Ok(self.after_a_change().await)
+    }
+
+    /// Gives a learner that has caught up a vote.
+    pub async fn member_promote(
+        &self,
+        MemberChangeRequest { id, .. }: MemberChangeRequest,
+    ) -> Result<MemberListResponse, Error> {
+        match find(&self.before_a_change().await?, id)? {
+            (Member { is_learner: false, .. }, _) => return Err(Error::NOT_A_LEARNER),
+            (_, false) => return Err(Error::LEARNER_NOT_READY.because("it has not joined yet")),
+            (_, true) => {}
+        }
+        let promoted = self.node.raft_node().change_members(MembershipChange::AddVoters([id].into())).await;
+        unless_done(promoted, Error::LEARNER_NOT_READY)?;
+        Ok(self.after_a_change().await)
+    }
+}
+
+fn find(members: &[Listed], id: u64) -> Result<&Listed, Error> {
+    members.iter().find(|(member, _)| member.id == id).ok_or(Error::MEMBER_NOT_FOUND)
+}

@@ -1,0 +1,238 @@
+//! Users and roles, and the commands that change them.
+
+use bytes::Bytes;
+use openraft_node::StateError;
+use prost::Message;
+use redb::ReadableTable;
+
+use super::Fault;
+use super::rows::{self, AccountKey, FORMAT_WITH_ACCOUNTS, Sealed, failed};
+use super::writer::Writer;
+use crate::api::{
+    Empty, Error, Permission, RoleGrantPermissionRequest, RoleRevokePermissionRequest, UserGrantRoleRequest,
+    UserOptions, UserRevokeRoleRequest,
+};
+
+/// The role that may do everything, and the user that must have it.
+pub(super) const ROOT: &str = "root";
+
+/// The first part of an [`AccountKey`].
+pub(super) const USER: u8 = 0;
+pub(super) const ROLE: u8 = 1;
+
+/// A user. The first four fields are those of etcd's files.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct User {
+    /// Never empty.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The hash of its password, by bcrypt.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: Bytes,
+    /// In their order.
+    #[prost(string, repeated, tag = "3")]
+    pub roles: Vec<String>,
+    /// How it logs in.
+    #[prost(message, optional, tag = "4")]
+    pub options: Option<UserOptions>,
+    /// Tokens of an earlier revision of the accounts are not valid.
+    #[prost(uint64, tag = "15")]
+    pub password_set_at: u64,
+}
+
+impl User {
+    /// Whether it has this role.
+    pub fn has_role(&self, role: &str) -> bool {
+        self.roles.iter().any(|own| own == role)
+    }
+
+    /// Whether it may log in with a password.
+    pub fn has_password(&self) -> bool {
+        !self.options.as_ref().is_some_and(|options| options.no_password)
+    }
+}
+
+/// A role, as in etcd's files.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Role {
+    /// Never empty.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// In the order of their first keys.
+    #[prost(message, repeated, tag = "2")]
+    pub permissions: Vec<Permission>,
+}
+
+/// A command about the accounts.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct AccountCommand {
+    /// `None` if it is of a later release.
+    #[prost(oneof = "AccountChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    pub change: Option<AccountChange>,
+}
+
+/// What an [`AccountCommand`] does. Passwords are hashed and keys are drawn before, by the member that was asked.
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+#[allow(missing_docs)]
+pub enum AccountChange {
+    /// With the key that signs tokens.
+    #[prost(bytes = "bytes", tag = "1")]
+    Enable(Bytes),
+    #[prost(message, tag = "2")]
+    Disable(Empty),
+    #[prost(message, tag = "3")]
+    AddUser(User),
+    #[prost(message, tag = "4")]
+    SetPassword(User),
+    #[prost(string, tag = "5")]
+    DeleteUser(String),
+    #[prost(message, tag = "6")]
+    GrantRole(UserGrantRoleRequest),
+    #[prost(message, tag = "7")]
+    RevokeRole(UserRevokeRoleRequest),
+    #[prost(string, tag = "8")]
+    AddRole(String),
+    #[prost(string, tag = "9")]
+    DeleteRole(String),
+    #[prost(message, tag = "10")]
+    GrantPermission(RoleGrantPermissionRequest),
+    #[prost(message, tag = "11")]
+    RevokePermission(RoleRevokePermissionRequest),
+}
+
+pub(super) fn user(
+    accounts: &impl ReadableTable<AccountKey, Sealed>,
+    name: &str,
+) -> Result<Option<User>, StateError> {
+    rows::get(accounts, (USER, name.as_bytes()))
+}
+
+pub(super) fn role(
+    accounts: &impl ReadableTable<AccountKey, Sealed>,
+    name: &str,
+) -> Result<Option<Role>, StateError> {
+    rows::get(accounts, (ROLE, name.as_bytes()))
+}
+
+/// All users, or all roles.
+pub(super) fn all<M: Message + Default>(
+    accounts: &impl ReadableTable<AccountKey, Sealed>,
+    kind: u8,
+) -> Result<Vec<M>, StateError> {
+    let of_kind = accounts.range((kind, &[][..])..(kind + 1, &[][..])).map_err(failed)?;
+    of_kind.map(|row| Ok(rows::entry(row)?.1)).collect()
+}
+
+fn refuse_if(is_wrong: bool, error: Error) -> Result<(), Error> {
+    if is_wrong { Err(error) } else { Ok(()) }
+}
+
+impl Writer<'_> {
+    pub(super) fn change_accounts(&mut self, change: &AccountChange) -> Result<(), Fault> {
+        let (next, is_enabled) = (self.head.auth_revision + 1, self.head.auth_enabled_at.is_some());
+        // Somebody must remain who can change the accounts.
+        let spare_root = |is_root| refuse_if(is_enabled && is_root, Error::INVALID_AUTH_MANAGEMENT);
+        match change {
+            AccountChange::Enable(_) if is_enabled => return Ok(()),
+            AccountChange::Enable(key) => {
+                let root = user(&self.accounts, ROOT)?.ok_or(Error::NO_ROOT_USER)?;
+                refuse_if(!root.has_role(ROOT), Error::NO_ROOT_ROLE)?;
+                (self.head.auth_enabled_at, self.head.token_key) = (Some(next), key.to_vec().into());
+            }
+            AccountChange::Disable(_) if !is_enabled => return Ok(()),
+            AccountChange::Disable(_) => {
+                (self.head.auth_enabled_at, self.head.token_key) = (None, Bytes::new())
+            }
+            AccountChange::AddUser(new) => {
+                refuse_if(new.name.is_empty(), Error::USER_EMPTY)?;
+                refuse_if(user(&self.accounts, &new.name)?.is_some(), Error::USER_EXISTS)?;
+                self.keep_user(&User { password_set_at: next, ..new.clone() })?;
+            }
+            AccountChange::SetPassword(User { name, password, .. }) => {
+                self.keep_user(&User {
+                    password: password.clone(),
+                    password_set_at: next,
+                    ..self.user(name)?
+                })?;
+            }
+            AccountChange::DeleteUser(name) => {
+                spare_root(name == ROOT)?;
+                self.user(name)?;
+                rows::remove(&mut self.accounts, (USER, name.as_bytes()))?;
+            }
+            AccountChange::GrantRole(UserGrantRoleRequest { user, role }) => {
+                let mut user = self.user(user)?;
+                if role != ROOT {
+                    self.role(role)?;
+                }
+                let Err(at) = user.roles.binary_search(role) else { return Ok(()) };
+                user.roles.insert(at, role.clone());
+                self.keep_user(&user)?;
+            }
+            AccountChange::RevokeRole(UserRevokeRoleRequest { name, role }) => {
+                spare_root(name == ROOT && role == ROOT)?;
+                let user = self.user(name)?;
+                refuse_if(!user.has_role(role), Error::ROLE_NOT_GRANTED)?;
+                self.take_role(user, role)?;
+            }
+            AccountChange::AddRole(name) => {
+                refuse_if(name.is_empty(), Error::ROLE_EMPTY)?;
+                refuse_if(role(&self.accounts, name)?.is_some(), Error::ROLE_EXISTS)?;
+                self.keep_role(&Role { name: name.clone(), permissions: Vec::new() })?;
+            }
+            AccountChange::DeleteRole(name) => {
+                spare_root(name == ROOT)?;
+                self.role(name)?;
+                rows::remove(&mut self.accounts, (ROLE, name.as_bytes()))?;
+                for user in all::<User>(&self.accounts, USER)?.into_iter().filter(|user| user.has_role(name))
+                {
+                    self.take_role(user, name)?;
+                }
+            }
+            AccountChange::GrantPermission(request) => self.grant_permission(request)?,
+            AccountChange::RevokePermission(request) => self.revoke_permission(request)?,
+        }
+        (self.head.auth_revision, self.head.format) = (next, self.head.format.max(FORMAT_WITH_ACCOUNTS));
+        Ok(())
+    }
+
+    fn grant_permission(&mut self, request: &RoleGrantPermissionRequest) -> Result<(), Fault> {
+        let new = request.perm.as_ref().ok_or(Error::PERMISSION_NOT_GIVEN)?;
+        refuse_if(new.key.is_empty() || !new.span().contains(&new.key), Error::INVALID_AUTH_MANAGEMENT)?;
+        let mut role = self.role(&request.name)?;
+        match role.permissions.iter_mut().find(|old| old.span() == new.span()) {
+            Some(old) => old.kind = new.kind,
+            None => role.permissions.push(new.clone()),
+        }
+        role.permissions.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(self.keep_role(&role)?)
+    }
+
+    fn revoke_permission(&mut self, request: &RoleRevokePermissionRequest) -> Result<(), Fault> {
+        let mut role = self.role(&request.role)?;
+        let is_meant = |old: &mut Permission| old.key == request.key && old.range_end == request.range_end;
+        refuse_if(role.permissions.extract_if(.., is_meant).count() == 0, Error::PERMISSION_NOT_GRANTED)?;
+        Ok(self.keep_role(&role)?)
+    }
+
+    fn user(&self, name: &str) -> Result<User, Fault> {
+        Ok(user(&self.accounts, name)?.ok_or(Error::USER_NOT_FOUND)?)
+    }
+
+    fn role(&self, name: &str) -> Result<Role, Fault> {
+        Ok(role(&self.accounts, name)?.ok_or(Error::ROLE_NOT_FOUND)?)
+    }
+
+    fn take_role(&mut self, mut user: User, role: &str) -> Result<(), StateError> {
+        user.roles.retain(|own| own != role);
+        self.keep_user(&user)
+    }
+
+    pub(super) fn keep_user(&mut self, user: &User) -> Result<(), StateError> {
+        rows::insert(&mut self.accounts, (USER, user.name.as_bytes()), user).map(|sum| self.head.absorb(sum))
+    }
+
+    pub(super) fn keep_role(&mut self, role: &Role) -> Result<(), StateError> {
+        rows::insert(&mut self.accounts, (ROLE, role.name.as_bytes()), role).map(|sum| self.head.absorb(sum))
+    }
+}

@@ -1,0 +1,176 @@
+//! `Import`: the database of etcd as a snapshot of this store. Revisions, leases, users and roles stay as they are.
+//!
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `key` | a revision, `_`, the position in it, and `t` for a deletion | a `KeyValue`; of a deletion only its key |
+//! | `lease` | the id | id and time to live |
+//! | `authUsers`, `authRoles` | the name | a `User`, a `Role` |
+//! | `auth` | `authEnabled`, `authRevision` | one byte; a number |
+//! | `meta` | `scheduledCompactRev`, `finishedCompactRev`, `term` | a revision with its position; a number |
+//!
+//! Numbers have eight bytes, and are big-endian. Members and alarms belong to the old cluster, and are left out.
+
+use std::cell::Cell;
+use std::io::{Read, Seek, Write};
+
+use bytes::Bytes;
+use openraft_node::StateError;
+use prost::Message;
+
+use super::bolt::{Bolt, is_bolt};
+use super::rows::{FORMAT_WITH_ACCOUNTS, Place};
+use super::snapshot::{Content, Row, write_rows};
+use super::{Head, Lease, Role, User};
+use crate::api::{AlarmMember, AlarmType, KeyValue};
+
+/// An open database of etcd.
+pub struct Import<R> {
+    bolt: Bolt<R>,
+}
+
+/// What an import has found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Imported {
+    pub revision: i64,
+    /// The oldest revision that can be read, or -1.
+    pub compacted: i64,
+    pub versions: u64,
+    pub leases: usize,
+    pub users: usize,
+    pub roles: usize,
+    pub has_authentication: bool,
+    /// Whether etcd had found that its members differ.
+    pub is_marked_corrupt: bool,
+}
+
+fn wrong(what: &str) -> StateError {
+    StateError::new(format!("it is not as etcd 3 writes it: {what}"))
+}
+
+fn number(bytes: &[u8]) -> Result<i64, StateError> {
+    let number = bytes.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
+    number.filter(|number| (0..i64::MAX / 2).contains(number)).ok_or_else(|| wrong("a number is not valid"))
+}
+
+fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
+    let (revision, kv) = (number(name)?, KeyValue::decode(value)?);
+    let (position, kv) = match &name[8..] {
+        [b'_', position @ .., b't'] if position.len() == 8 => {
+            (position, KeyValue { key: kv.key, mod_revision: revision, ..KeyValue::default() })
+        }
+        [b'_', position @ ..] if position.len() == 8 && kv.mod_revision == revision && kv.version > 0 => {
+            (position, kv)
+        }
+        _ => return Err(wrong("a version of a key does not fit its revision")),
+    };
+    let position = u32::try_from(number(position)?).ok().filter(|position| *position < u32::MAX);
+    Ok(((revision, position.ok_or_else(|| wrong("a revision has too many events"))?), kv))
+}
+
+impl Import<std::fs::File> {
+    /// Whether a file that begins with these 20 bytes is a database of etcd's kind.
+    pub fn recognizes(first: &[u8]) -> bool {
+        is_bolt(first)
+    }
+}
+
+impl<R: Read + Seek> Import<R> {
+    /// The database is the first `bytes` of `file`.
+    ///
+    /// # Errors
+    /// If it is damaged, or of another program.
+    pub fn open(file: R, bytes: u64) -> Result<Self, StateError> {
+        let mut bolt = Bolt::open(file, bytes)?;
+        for name in ["key", "meta"] {
+            bolt.bucket(name)?.ok_or_else(|| wrong(&format!("it has no bucket `{name}`")))?;
+        }
+        Ok(Self { bolt })
+    }
+
+    fn all(&mut self, bucket: &str) -> Result<Vec<(Bytes, Bytes)>, StateError> {
+        self.bolt.bucket(bucket)?.into_iter().flatten().collect()
+    }
+
+    fn messages<M: Message + Default>(&mut self, bucket: &str) -> Result<Vec<M>, StateError> {
+        self.all(bucket)?.into_iter().map(|(_, value)| Ok(M::decode(value)?)).collect()
+    }
+
+    fn value(&mut self, bucket: &str, name: &str) -> Result<Option<Bytes>, StateError> {
+        Ok(self.all(bucket)?.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
+    }
+
+    fn number(&mut self, bucket: &str, name: &str) -> Result<Option<i64>, StateError> {
+        self.value(bucket, name)?.map(|value| number(&value)).transpose()
+    }
+
+    /// The term of the last entry that etcd had applied. Before 3.5, the file does not say, and this is 0.
+    ///
+    /// # Errors
+    /// If the file is damaged.
+    pub fn term(&mut self) -> Result<u64, StateError> {
+        Ok(self.number("meta", "term")?.unwrap_or(0).unsigned_abs())
+    }
+
+    /// Writes the snapshot. If authentication is enabled, `token_key` signs the tokens.
+    ///
+    /// # Errors
+    /// If the file is damaged, or `out` fails.
+    pub fn write(mut self, token_key: Bytes, out: &mut dyn Write) -> Result<Imported, StateError> {
+        // A compaction that etcd has not finished is finished by the sweep.
+        let compacted =
+            self.number("meta", "scheduledCompactRev")?.max(self.number("meta", "finishedCompactRev")?);
+        let auth_revision = self.number("auth", "authRevision")?.unwrap_or(1).unsigned_abs();
+        let has_authentication = self.value("auth", "authEnabled")?.is_some_and(|value| value[..] == [1]);
+        let (mut users, roles): (Vec<User>, Vec<Role>) =
+            (self.messages("authUsers")?, self.messages("authRoles")?);
+        users.iter_mut().for_each(|user| user.roles.sort());
+        // The third field is the time that was left at some moment. Each lease gets its whole time, as after a restart.
+        let leases = self.messages::<Lease>("lease")?.into_iter().map(|lease| Lease { renewed: 0, ..lease });
+        let alarms = self.all("alarm")?.into_iter().filter_map(|(alarm, _)| AlarmMember::decode(alarm).ok());
+        let mut found = Imported {
+            revision: compacted.unwrap_or(1).max(1),
+            compacted: compacted.unwrap_or(-1),
+            versions: 0,
+            leases: leases.len(),
+            users: users.len(),
+            roles: roles.len(),
+            has_authentication,
+            is_marked_corrupt: alarms.into_iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt),
+        };
+        // `etcdutl snapshot restore --bump-revision` writes a row without a value, which only carries the revision.
+        let bumped = Cell::new(0);
+        let is_bump = |(name, value): &(Bytes, Bytes)| {
+            value.is_empty() && number(name).map(|at| bumped.set(at)).is_ok()
+        };
+        let mut events =
+            self.bolt.bucket("key")?.into_iter().flatten().filter(|row| !row.as_ref().is_ok_and(is_bump));
+        let accounts = users.into_iter().map(Content::User).chain(roles.into_iter().map(Content::Role));
+        let (mut rest, mut used_bytes) = (leases.map(Content::Lease).chain(accounts), 0);
+        let mut head = Some(Head {
+            format: FORMAT_WITH_ACCOUNTS,
+            compacted: found.compacted,
+            auth_revision,
+            auth_enabled_at: has_authentication.then_some(auth_revision),
+            token_key: if has_authentication { token_key } else { Bytes::new() },
+            ..Head::first()
+        });
+        let mut rows = std::iter::from_fn(|| match events.next() {
+            Some(element) => Some(element.and_then(|(name, value)| event(&name, value)).map(
+                |((revision, position), kv)| {
+                    (found.revision, found.versions) = (found.revision.max(revision), found.versions + 1);
+                    used_bytes += kv.encoded_len() as u64;
+                    Row { position, content: Some(Content::Event(kv)) }
+                },
+            )),
+            None => {
+                found.revision = found.revision.max(bumped.get());
+                let head =
+                    || Some(Content::Head(Head { revision: found.revision, used_bytes, ..head.take()? }));
+                rest.next().or_else(head).map(|content| Ok(content.into()))
+            }
+        });
+        write_rows(&mut rows, out)?;
+        Ok(found)
+    }
+}

@@ -1,0 +1,103 @@
+//! Ranges that are longer than one piece, and pages.
+
+use futures::TryStreamExt;
+use raft_meta::api::{Error, RangeRequest};
+use raft_meta::server::Answer;
+use serde_json::{Value, json};
+
+use crate::client::Client;
+use crate::members::Members;
+use crate::plain::{Form, list, number, revision};
+
+const KEYS: usize = 60;
+
+/// Keys and values of 10 KB each, so that also an answer without values has several pieces.
+fn key(number: usize) -> String {
+    format!("{number:02}{}", "k".repeat(10_000))
+}
+
+async fn filled(seed: u64) -> (Members, Client) {
+    let members = Members::start(seed).await;
+    let client = members.client(members.cluster.leader().await);
+    for first in (0..KEYS).step_by(20) {
+        let put = |number| json!({"request_put": {"key": key(number), "value": "v".repeat(10_000 + number)}});
+        client.ok("kv/txn", json!({"success": (first..first + 20).map(put).collect::<Vec<_>>()})).await;
+    }
+    (members, client)
+}
+
+fn all(mut options: Value) -> Value {
+    (options["key"], options["range_end"]) = ("\0".into(), "\0".into());
+    options
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_in_pieces_is_the_one_that_a_transaction_gives_as_a_whole() {
+    let (_members, client) = filled(1).await;
+    client.ok("kv/deleterange", json!({"key": key(40)})).await;
+    for (form, options) in [
+        (Form::Grpc, json!({})),
+        (Form::Grpc, json!({"keys_only": true, "limit": 55, "revision": 4})),
+        (Form::Json, json!({"limit": 30, "min_mod_revision": 3})),
+    ] {
+        let mut pieces = Client { form, ..client.clone() }.ok("kv/range", all(options.clone())).await;
+        let whole = client.ok("kv/txn", json!({"success": [{"request_range": all(options)}]})).await;
+        pieces["header"] = json!({"revision": 5});
+        assert!(list(&pieces["kvs"]).len() >= 30 && pieces == whole["responses"][0]["response_range"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_gets_its_revision_or_an_error() {
+    let (members, client) = filled(2).await;
+    let id = members.cluster.leader().await;
+    let begin = async || {
+        let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+        members.ask(id, async |server| server.list(request).await.unwrap()).await
+    };
+    // How many bytes the answer has promised after its first piece, and the lengths of the others.
+    let finish = async |answer: Box<dyn Answer>| {
+        let mut first = Vec::new();
+        answer.put_protobuf(&mut first);
+        let (left, pieces) =
+            (answer.protobuf_bytes() as usize - first.len(), answer.more_protobuf().unwrap());
+        let lengths = members.ask(id, |_| pieces.map_ok(|piece| piece.len()).try_collect::<Vec<_>>());
+        lengths.await.map(|lengths| (left, lengths))
+    };
+    let compact = async |revision: i64| {
+        client.ok("kv/compaction", json!({"revision": revision, "physical": true})).await
+    };
+    let reading = begin().await;
+    compact(client.put(&format!("{}-new", key(50)), "").await).await;
+    let (left, pieces) = finish(reading).await.unwrap();
+    assert!(
+        pieces.iter().sum::<usize>() == left && pieces.iter().all(|bytes| *bytes < 300_000),
+        "{pieces:?}"
+    );
+
+    let reading = begin().await;
+    compact(client.put(&key(30), "changed").await).await;
+    assert_eq!(finish(reading).await.unwrap_err().message, Error::COMPACTED.message);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_page_counts_the_keys_that_its_revision_has_left() {
+    let members = Members::start(3).await;
+    let client = members.client(1);
+    let puts: Vec<_> = (10..50).map(|key| json!({"request_put": {"key": key.to_string()}})).collect();
+    let at = revision(&client.ok("kv/txn", json!({"success": puts})).await);
+    let (mut from, mut counts) = ("\0".to_owned(), Vec::new());
+    loop {
+        let page =
+            client.ok("kv/range", json!({"key": from, "range_end": "\0", "limit": 15, "revision": at})).await;
+        counts.push((number(&page["count"]), list(&page["kvs"]).len()));
+        if page["more"].is_null() {
+            break;
+        }
+        from = format!("{}\0", list(&page["kvs"])[14]["key"].as_str().unwrap());
+        client.put(&format!("9{from}"), "").await;
+        let now = client.ok("kv/range", json!({"key": from, "range_end": "\0", "limit": 1})).await;
+        assert_eq!(number(&now["count"]), 40 - 14 * counts.len() as i64);
+    }
+    assert_eq!(counts, [(40, 15), (25, 15), (10, 10)]);
+}
