@@ -254,7 +254,21 @@ pub const CHECKS: &[Check] = &[
         runs: &["examples/raft-meta/"],
         programs: &[
             test(META, "it", &["simulated_clients"]),
-            test(META, "it", &["watches::", "leases::", "keys::", "differ::", "--skip", "a_process"]),
+            test(
+                META,
+                "it",
+                &[
+                    "users::",
+                    "locks::",
+                    "lists::",
+                    "watches::",
+                    "leases::",
+                    "keys::",
+                    "differ::",
+                    "--skip",
+                    "a_process",
+                ],
+            ),
         ],
         limit: Duration::from_secs(600),
         searches: false,
