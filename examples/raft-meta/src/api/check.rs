@@ -21,7 +21,7 @@ pub fn check(request: &RequestOp, max_operations: usize) -> Result<(), Error> {
     Ok(())
 }
 
-fn refuse_if(is_wrong: bool, error: Error) -> Result<(), Error> {
+pub(crate) fn refuse_if(is_wrong: bool, error: Error) -> Result<(), Error> {
     if is_wrong { Err(error) } else { Ok(()) }
 }
 

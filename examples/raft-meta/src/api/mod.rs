@@ -22,6 +22,7 @@ mod span;
 mod watch;
 
 pub use auth::*;
+pub(crate) use check::refuse_if;
 pub use check::{MAX_NESTING, check};
 pub use cluster::*;
 pub use error::Error;

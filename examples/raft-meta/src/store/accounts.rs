@@ -10,7 +10,7 @@ use super::rows::{self, AccountKey, FORMAT_WITH_ACCOUNTS, Sealed, failed};
 use super::writer::Writer;
 use crate::api::{
     Empty, Error, Permission, RoleGrantPermissionRequest, RoleRevokePermissionRequest, UserGrantRoleRequest,
-    UserOptions, UserRevokeRoleRequest,
+    UserOptions, UserRevokeRoleRequest, refuse_if,
 };
 
 /// The role that may do everything, and the user that must have it.
@@ -121,10 +121,6 @@ pub(super) fn all<M: Message + Default>(
 ) -> Result<Vec<M>, StateError> {
     let of_kind = accounts.range((kind, &[][..])..(kind + 1, &[][..])).map_err(failed)?;
     of_kind.map(|row| Ok(rows::entry(row)?.1)).collect()
-}
-
-fn refuse_if(is_wrong: bool, error: Error) -> Result<(), Error> {
-    if is_wrong { Err(error) } else { Ok(()) }
 }
 
 impl Writer<'_> {
