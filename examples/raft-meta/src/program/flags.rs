@@ -126,8 +126,12 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
 const REFUSED: &[(&str, &str)] = &[
     ("!auto-tls !peer-auto-tls", "raft-meta makes no certificates. docs/tls.md shows how to make them"),
     (
-        "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname peer-crl-file",
+        "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
         "raft-meta would accept these certificates whatever their names are. Give them a CA of their own",
+    ),
+    (
+        "peer-crl-file",
+        "raft-meta reads no list of revoked certificates for peers. Replace their CA, as docs/tls.md shows",
     ),
     (
         "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",

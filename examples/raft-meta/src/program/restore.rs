@@ -44,8 +44,8 @@ pub(super) fn how_to_start(node: &Restored) -> String {
     let (data, address) = (node.data.display(), &node.address);
     format!(
         "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n\
-         with its --name and the URLs for its clients. Add each other member with `etcdctl member add`, and start it on an empty\n\
-         directory with --initial-cluster-state existing.\n"
+         and give it its --name and its URLs for clients too. Add each other member with `etcdctl member add`, and start\n\
+         that on an empty directory with --initial-cluster-state existing.\n"
     )
 }
 
