@@ -1,6 +1,6 @@
 //! The program `raft-meta`.
 
-/// The system's allocator takes a sixth of the processor time of a write.
+/// With the system's allocator, `malloc` and `free` lead the profile of writes.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
