@@ -15,6 +15,7 @@ use graph_partitions::plan::{Plan, PlanChange, Stage};
 use graph_partitions::{Client, Degrees, Neighbour, Reached, Served, serve};
 use maplit::btreemap;
 use openraft_node::Backup;
+use openraft_test_support::files::unpack_into;
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 use rand::rngs::SmallRng;
@@ -348,16 +349,14 @@ fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
 /// `golden/make.sh` says what they have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_with_a_plan_and_a_backup_of_its_groups_open_for_ever() {
-    let (dir, archive) =
-        (tempfile::tempdir().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/0.3.0.tar.gz"));
-    assert!(
-        std::process::Command::new("tar")
-            .args(["-xozf", archive])
-            .current_dir(dir.path())
-            .status()
-            .unwrap()
-            .success()
-    );
+    for archive in ["c51daad2.tar.gz", "70022294.tar.gz"] {
+        opens_whole(archive).await;
+    }
+}
+
+async fn opens_whole(archive: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    unpack_into(dir.path(), env!("CARGO_MANIFEST_DIR"), archive);
     for (name, vertices) in [("node", "abcdef"), ("restored", "abcde")] {
         let (cluster, data) = (addresses(1), dir.path().join(name));
         if name == "restored" {

@@ -1,7 +1,8 @@
-//! Copies of directories.
+//! Copies of directories, and the stored files of earlier releases.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// Copies the directory `from`, with all that is in it, to `to`.
 pub fn copy_dir(from: &Path, to: &Path) {
@@ -14,4 +15,11 @@ pub fn copy_dir(from: &Path, to: &Path) {
             fs::copy(entry.path(), copy).unwrap();
         }
     }
+}
+
+/// Unpacks an archive of `tests/golden` in the directory of a package into `dir`.
+pub fn unpack_into(dir: &Path, package: &str, archive: &str) {
+    let archive = Path::new(package).join("tests/golden").join(archive);
+    let status = Command::new("tar").arg("-xozf").arg(&archive).current_dir(dir).status().unwrap();
+    assert!(status.success(), "{} cannot be unpacked", archive.display());
 }

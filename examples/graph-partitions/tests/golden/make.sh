@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Writes an archive like `0.3.0.tar.gz`, which every later release must open. Usage: bash make.sh GRAPH RAFTCTL ARCHIVE
+# Writes an archive `COMMIT.tar.gz` with the program of that commit. Every later release must open it.
+# Usage: bash make.sh GRAPH RAFTCTL ARCHIVE
 # `node` is the directory of a node that was killed. It has a plan of three partitions, in a snapshot, and the edges from `a` to `f`.
 # `backup` is in format 3, and lacks the last edge. It needs the port 17394.
 set -euo pipefail

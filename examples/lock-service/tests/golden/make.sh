@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Writes an archive like `0.3.0.tar.gz`, which every later release must open. Usage: bash make.sh LOCK_SERVICE ARCHIVE
+# Writes an archive `COMMIT.tar.gz` with the program of that commit. Every later release must open it.
+# Usage: bash make.sh LOCK_SERVICE ARCHIVE
 # `node` is the directory of a node that was killed: a synced state with a checkpoint, and one write that only the log has.
 # `backup` is a backup of unknown length, from before that write. It needs the port 17393.
 set -euo pipefail

@@ -1,16 +1,22 @@
-//! A directory and a backup of release 0.3.0 open for ever. `tests/golden/make.sh` says what they have.
+//! Directories and backups of release 0.3.0 and before open for ever. `tests/golden/make.sh` says what they
+//! have.
 
 use lock_service::{Answer, Command, Query, Reply};
 use openraft_node::{Backup, Consistency, Node};
+use openraft_test_support::files::unpack_into;
 
 const ADDRESS: &str = "127.0.0.1:17393";
 
 #[tokio::test]
 async fn a_state_on_disk_and_its_backup_open_whole() {
-    let (dir, archive) =
-        (tempfile::tempdir().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/0.3.0.tar.gz"));
-    let mut tar = std::process::Command::new("tar");
-    assert!(tar.args(["-xozf", archive]).current_dir(dir.path()).status().unwrap().success());
+    for archive in ["c51daad2.tar.gz", "111d759d.tar.gz"] {
+        opens_whole(archive).await;
+    }
+}
+
+async fn opens_whole(archive: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    unpack_into(dir.path(), env!("CARGO_MANIFEST_DIR"), archive);
     let token = std::fs::read_to_string(dir.path().join("token")).unwrap().trim().parse().unwrap();
     let backup = Backup::open(dir.path().join("backup")).await.unwrap();
     backup.restore(dir.path().join("restored"), 1, ADDRESS, None).await.unwrap();

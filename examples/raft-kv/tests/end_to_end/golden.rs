@@ -1,8 +1,9 @@
 //! A directory that release 0.1.0 wrote is opened whole: by the store, record for record, and by a node that
-//! goes on with it. `tests/golden/data-0.1.0/README.md` says how it was made. `release_0_2_0` has the data of
-//! the release after it.
+//! goes on with it. `tests/golden/data-0.1.0/README.md` says how it was made. The modules have the data of
+//! the releases after it.
 
 mod release_0_2_0;
+mod release_0_3_0;
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use openraft_node::adapters::{EntryPayload, IdentityStore};
 use openraft_node::storage_sled::{SledOptions, SledStore};
 use openraft_node::{App, Consistency, LogId, Node, NodeTypes, Survivor, go_back};
-use openraft_test_support::files::copy_dir;
+use openraft_test_support::files::{copy_dir, unpack_into};
 use raft_kv::state::{Command, KvState};
 use tempfile::TempDir;
 
@@ -27,6 +28,12 @@ fn copy() -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     copy_dir(&kept, copy.path());
     copy
+}
+
+fn unpack(archive: &str) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    unpack_into(dir.path(), env!("CARGO_MANIFEST_DIR"), archive);
+    dir
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Writes an archive like `0.3.0-users.tar.gz`, which every later release must open. Usage: bash make-users.sh RAFT_META ETCDCTL ARCHIVE
+# Writes an archive `COMMIT-users.tar.gz` with the program of that commit. Every later release must open it.
+# Usage: bash make-users.sh RAFT_META ETCDCTL ARCHIVE
 # `member` is the directory of a member that was killed. Only its log has the user bob, a write that was refused, and a member
 # that is expected. `saved` is a file of `etcdctl snapshot save` from before these. It needs the ports 17394 and 17395.
 set -euo pipefail

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Writes an archive like `0.3.0.tar.gz`, which every later release must open. Usage: bash make.sh RAFT_META ETCDCTL ARCHIVE
+# Writes an archive `COMMIT.tar.gz` with the program of that commit. Every later release must open it.
+# Usage: bash make.sh RAFT_META ETCDCTL ARCHIVE
 # `member` is the directory of a member that was killed: a synced state up to revision 5, and a command of each kind that only
 # the log has. `backup` is of revision 5. It needs the ports 17394 and 17395.
 set -euo pipefail

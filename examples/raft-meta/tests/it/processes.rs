@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use openraft_test_support::files::unpack_into;
 use openraft_test_support::http::request;
 use openraft_test_support::nodes::NodeProcesses;
 use openraft_test_support::ports::addresses;
@@ -14,7 +15,8 @@ use crate::plain::Form;
 pub(crate) const RAFT_META: &str = env!("CARGO_BIN_EXE_raft-meta");
 
 pub(crate) struct Processes {
-    program: PathBuf,
+    /// What the next start or command runs.
+    pub(crate) program: PathBuf,
     pub(crate) nodes: NodeProcesses,
     /// For clients and for peers, of each member from 0 on.
     pub(crate) addresses: Vec<[String; 2]>,
@@ -50,15 +52,7 @@ impl Processes {
 
     /// Unpacks an archive of `tests/golden` into the members' directory.
     pub(crate) fn unpack(&self, archive: &str) {
-        let archive = format!("{}/tests/golden/{archive}", env!("CARGO_MANIFEST_DIR"));
-        assert!(
-            Command::new("tar")
-                .args(["-xozf", &archive])
-                .current_dir(self.nodes.dir())
-                .status()
-                .unwrap()
-                .success()
-        );
+        unpack_into(self.nodes.dir(), env!("CARGO_MANIFEST_DIR"), archive);
     }
 
     pub(crate) fn command(&self) -> Command {

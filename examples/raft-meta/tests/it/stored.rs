@@ -1,4 +1,4 @@
-//! What is on disk: the library's conformance suite, and the files of release 0.3.0.
+//! What is on disk: the library's conformance suite, and the files of release 0.3.0 and before.
 
 use openraft_node::DiskSuite;
 use raft_meta::api::{Error, Json, LeaseGrantRequest, RequestOp};
@@ -47,8 +47,14 @@ fn the_store_passes_the_conformance_suite() {
 /// `tests/golden/make.sh` says what they have.
 #[tokio::test]
 async fn a_directory_and_a_backup_of_release_0_3_0_open_whole() {
+    for archive in ["c51daad2.tar.gz", "b08577b8.tar.gz"] {
+        keys_and_leases_are_whole(archive).await;
+    }
+}
+
+async fn keys_and_leases_are_whole(archive: &str) {
     let mut processes = Processes::new(RAFT_META, 1);
-    processes.unpack("0.3.0.tar.gz");
+    processes.unpack(archive);
     processes.ok(&format!("restore backup --data restored --id 1 --address {}", processes.addresses[0][1]));
     for (directory, revisions) in [("member", &[3, 4, 5, 6, 6, 7][..]), ("restored", &[3, 4, 5])] {
         processes.launch(0, &["--data-dir", directory]);
@@ -68,8 +74,14 @@ async fn a_directory_and_a_backup_of_release_0_3_0_open_whole() {
 /// `tests/golden/make-users.sh` says what they have.
 #[tokio::test]
 async fn a_directory_and_a_snapshot_of_release_0_3_0_with_users_open_whole() {
+    for archive in ["c51daad2-users.tar.gz", "158459a6-users.tar.gz"] {
+        users_are_whole(archive).await;
+    }
+}
+
+async fn users_are_whole(archive: &str) {
     let mut processes = Processes::new(RAFT_META, 1);
-    processes.unpack("0.3.0-users.tar.gz");
+    processes.unpack(archive);
     processes.ok(&format!("restore saved --data restored --id 1 --address {}", processes.addresses[0][1]));
     for (directory, users, members) in
         [("member", json!(["ada", "bob", "root"]), 2), ("restored", json!(["ada", "root"]), 1)]

@@ -12,11 +12,7 @@ use super::{ADDRESS, PATIENCE};
 const GROUPS: [u64; 3] = [1, 2, 1 << 40];
 
 fn unpack() -> TempDir {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-0.2.0/data.tar.gz");
-    let dir = tempfile::tempdir().unwrap();
-    let mut tar = std::process::Command::new("tar");
-    assert!(tar.arg("-xozf").arg(archive).current_dir(dir.path()).status().unwrap().success());
-    dir
+    super::unpack("data-0.2.0/data.tar.gz")
 }
 
 async fn start(dir: &Path) -> Node<KvState> {

@@ -1,0 +1,75 @@
+//! What release 0.3.0 wrote is opened whole. `tests/golden/data-0.3.0/README.md` says what it holds.
+
+use std::path::Path;
+
+use openraft_node::{Backup, Consistency, Node, Token};
+use raft_kv::state::{Command, KvState, Versioned};
+
+use super::{PATIENCE, unpack};
+
+const ARCHIVE: &str = "data-0.3.0/data.tar.gz";
+const CLUSTER: [(u64, &str); 3] = [(1, "127.0.0.1:11391"), (2, "127.0.0.1:11392"), (3, "127.0.0.1:11393")];
+const LAST_WRITE: (&str, &str, u64) = ("after", "the backup", 12);
+
+fn token(dir: &Path) -> Token {
+    Token::open(dir.join("token")).unwrap()
+}
+
+/// Checks that the node has the keys that were there at the backup, and `more`, with their values and
+/// versions.
+async fn has_the_keys(node: &Node<KvState>, more: &[(&str, &str, u64)]) {
+    tokio::time::timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
+    let large = "x".repeat(3000);
+    let backed_up =
+        [("colour", "green", 10), ("large", &large, 5), ("key-1", "value 1", 6), ("key-2", "value 2", 7)];
+    for (key, value, version) in backed_up.iter().chain(more) {
+        let found = node.read((*key).to_owned(), Consistency::Linearizable).await.unwrap();
+        assert_eq!(found, Some(Versioned { value: (*value).to_owned().into(), version: *version }), "{key}");
+    }
+    assert_eq!(node.peek(KvState::len), backed_up.len() + more.len());
+}
+
+#[tokio::test]
+async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
+    let dir = unpack(ARCHIVE);
+    let member = |id: u64| {
+        Node::<KvState>::builder(id, dir.path().join(id.to_string())).name("raft-kv").cluster(CLUSTER)
+    };
+    // The first start may change the form of the files.
+    for _ in 0..2 {
+        let mut nodes = Vec::new();
+        for id in [3, 1, 2] {
+            nodes.push(member(id).token(token(dir.path())).start().await.unwrap());
+        }
+        for node in &nodes {
+            has_the_keys(node, &[LAST_WRITE]).await;
+        }
+        nodes[0].write(Command::Delete { key: "nothing".to_owned() }).await.unwrap();
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
+    }
+    let Err(refused) = member(1).start().await else { panic!("it has started without the token") };
+    assert!(refused.to_string().contains("the cluster requires a token"), "{refused}");
+}
+
+#[tokio::test]
+async fn the_backup_and_what_restore_and_recover_have_made_become_clusters() {
+    let dir = unpack(ARCHIVE);
+    let backup = Backup::open(dir.path().join("backup")).await.unwrap();
+    backup.restore(dir.path().join("new"), 1, CLUSTER[0].1, None).await.unwrap();
+    for (name, own, more) in [
+        ("new", CLUSTER[0], &[][..]),
+        ("restored", CLUSTER[0], &[]),
+        ("recovered", CLUSTER[1], &[LAST_WRITE]),
+    ] {
+        let node = Node::<KvState>::builder(own.0, dir.path().join(name))
+            .name("raft-kv")
+            .cluster([own])
+            .token(token(dir.path()));
+        let node = node.listen("127.0.0.1:0").start().await.unwrap();
+        has_the_keys(&node, more).await;
+        node.write(Command::Delete { key: "large".to_owned() }).await.unwrap();
+        node.shutdown().await.unwrap();
+    }
+}
