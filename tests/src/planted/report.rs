@@ -189,7 +189,7 @@ longer counts when the lines of its defect are changed, or its test is removed o
 
 `.ci/run` does not run the groups of tests with defects, because that takes more than an hour; `.ci/long` runs those of the
 two stores. Ordinary tests check that every defect can still be put into the code, and has a result that counts
-(`tests/tests/planted.rs`).
+(`tests/tests/tools/planted.rs`).
 
 ## Groups of tests
 

@@ -2,7 +2,7 @@
 
 use openraft_tests::history::{Operation, read_lines, write_lines};
 
-use crate::make::{cas, delete, found, get, put, unknown};
+use super::make::{cas, delete, found, get, put, unknown};
 
 fn error(text: &str) -> String {
     read_lines(text.as_bytes()).expect_err("no history").to_string()

@@ -4,7 +4,7 @@ use openraft_tests::history::{Op, Operation, Outcome, Violation, check};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::make::{cas, delete, failed, found, get, put, unknown};
+use super::make::{cas, delete, failed, found, get, put, unknown};
 
 /// Whether every operation can be given a place in an order, by trying all orders.
 fn has_an_order(left: &[&Operation], register: Option<&str>) -> bool {

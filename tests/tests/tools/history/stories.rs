@@ -2,7 +2,7 @@
 
 use openraft_tests::history::{Operation, Violation, check};
 
-use crate::make::{cas, delete, failed, found, get, put, unknown};
+use super::make::{cas, delete, failed, found, get, put, unknown};
 
 fn assert_good(operations: &[Operation]) {
     let summary = check(operations).unwrap_or_else(|violation| panic!("{violation}"));

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use openraft_tests::history::{Operation, write_lines};
 use tempfile::TempDir;
 
-use crate::make::{get, put};
+use super::make::{get, put};
 
 fn file(directory: &TempDir, name: &str, operations: &[Operation]) -> PathBuf {
     let path = directory.path().join(name);
