@@ -117,11 +117,11 @@ fn listen(interrupted: Arc<AtomicBool>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The program `name`: the one that was `given`, or else that of `package`, which is built.
-fn find(given: Option<&PathBuf>, package: &str, name: &str) -> Result<PathBuf, String> {
+/// The program `name`: the one that was `given`, or else that of this workspace, which is built.
+fn find(given: Option<&PathBuf>, name: &str) -> Result<PathBuf, String> {
     let program = match given {
         Some(program) => std::path::absolute(program).map_err(|e| e.to_string())?,
-        None => program::build_program(package, name)?,
+        None => program::build(name)?,
     };
     if !program.is_file() {
         return Err(format!("{} is not there; give --{name} the path of the program", program.display()));
@@ -132,14 +132,14 @@ fn find(given: Option<&PathBuf>, package: &str, name: &str) -> Result<PathBuf, S
 /// The program of the nodes, and their groups.
 fn nodes(arguments: &Arguments) -> Result<(PathBuf, Option<Groups>), String> {
     let Some(groups) = arguments.groups else {
-        return Ok((find(arguments.raft_kv.as_ref(), "raft-kv", "raft-kv")?, None));
+        return Ok((find(arguments.raft_kv.as_ref(), "raft-kv")?, None));
     };
     let groups = Groups {
         keys: Keys::new(groups, arguments.keys),
-        raftctl: find(arguments.raftctl.as_ref(), "openraft-ctl", "raftctl")?,
+        raftctl: find(arguments.raftctl.as_ref(), "raftctl")?,
         chaos: std::env::current_exe().map_err(|e| format!("this program has no path: {e}"))?,
     };
-    Ok((find(arguments.graph.as_ref(), "graph-partitions", "graph")?, Some(groups)))
+    Ok((find(arguments.graph.as_ref(), "graph")?, Some(groups)))
 }
 
 fn chaos(arguments: &Arguments, interrupted: &AtomicBool) -> Result<Report, String> {

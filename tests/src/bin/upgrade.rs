@@ -1,4 +1,4 @@
-//! Upgrades a cluster of `raft-kv` from one release to another and back, one node at a time, under load, and
+//! Upgrades a cluster of `raft-kv` or `lock-service` from one release to another and back, one node at a time, under load, and
 //! judges what clients saw.
 
 // Real processes need the real clock.
@@ -20,7 +20,7 @@ struct Arguments {
     /// What is done. The description above is that of the first story.
     #[arg(long, value_enum, default_value_t)]
     story: Story,
-    /// The release to begin with: the path of a program `raft-kv`, or a revision of this repository, which is
+    /// The release to begin with: the path of the story's program, or a revision of this repository, which is
     /// built.
     #[arg(long, default_value = "deae7ef")]
     from: String,
@@ -38,8 +38,11 @@ struct Arguments {
     /// Keep data, logs and histories. They are kept too if something is wrong.
     #[arg(long)]
     keep: bool,
-    /// Only build the program `graph` of this revision, and print its path, for `.ci/graph-upgrade.sh`.
-    #[arg(long, value_name = "REVISION", exclusive = true)]
+    /// Only build these programs of a revision, and print the directory that has them.
+    #[arg(long, num_args = 2.., value_names = ["REVISION", "PROGRAM"], exclusive = true)]
+    build: Vec<String>,
+    /// Only build the program `graph` of this revision, and print its path. `--build` replaces it.
+    #[arg(long, value_name = "REVISION", exclusive = true, hide = true)]
     print_graph: Option<String>,
 }
 
@@ -55,12 +58,17 @@ fn main() -> ExitCode {
 }
 
 fn upgrade(arguments: &Arguments) -> Result<bool, String> {
-    if let Some(revision) = &arguments.print_graph {
-        println!("{}", program::find_of(program::GRAPH, revision)?.display());
+    if let [revision, names @ ..] = &arguments.build.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        println!("{}", program::build_revision(revision, names)?.display());
         return Ok(true);
     }
-    let from = program::find(&arguments.from)?;
-    let to = arguments.to.as_deref().map_or_else(program::build, program::find)?;
+    if let Some(revision) = &arguments.print_graph {
+        println!("{}", program::find("graph", revision)?.display());
+        return Ok(true);
+    }
+    let name = arguments.story.program();
+    let from = program::find(name, &arguments.from)?;
+    let to = arguments.to.as_ref().map_or_else(|| program::build(name), |to| program::find(name, to))?;
     let dir: PathBuf = std::env::temp_dir().join(format!("raft-upgrade-{}", std::process::id()));
     println!("upgrade: from {} to {}", from.display(), to.display());
     let (seconds, clients) = (arguments.seconds, arguments.clients);

@@ -1,7 +1,7 @@
 //! Tests an upgrade and the way back. Under load, real nodes are replaced one by one by those of another
 //! release, on the same directories. The cluster also changes from plain text to TLS and back. The processes
 //! and the checks are those of [`chaos`](crate::chaos). `access` has the stories of clusters with a token or
-//! with TLS.
+//! with TLS, and `on_disk` that of a state on disk.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -23,6 +23,7 @@ use crate::chaos::{shell, verdict};
 use crate::history::{Op, Operation, Outcome};
 
 mod access;
+mod on_disk;
 
 const NODES: u64 = 3;
 
@@ -46,6 +47,16 @@ pub enum Story {
     FirstToken,
     /// A cluster of the later release changes its token.
     TokenChange,
+    /// Nodes of `lock-service` are upgraded, go back, and are upgraded again after a kill. On the way, a node of
+    /// each release fetches its state from the other.
+    OnDisk,
+}
+
+impl Story {
+    /// The program that the nodes run.
+    pub fn program(self) -> &'static str {
+        if matches!(self, Self::OnDisk) { "lock-service" } else { "raft-kv" }
+    }
 }
 
 /// The settings of a run.
@@ -74,9 +85,10 @@ struct Upgrade<'a> {
     /// The certificate of all nodes and clients.
     certificate: Files,
     histories: Vec<PathBuf>,
-    /// Whether the two programs are of different releases. Then a directory needs `go-back` before the
-    /// earlier one opens it. The made-up release writes nothing new before the version is raised.
-    needs_go_back: bool,
+    /// The format of the directories with which the cluster has begun.
+    first_format: String,
+    /// Whether the later program knows a version of the cluster that the earlier one does not.
+    has_new_version: bool,
     /// How many writes had an unknown outcome so far.
     unknown: u64,
 }
@@ -86,6 +98,14 @@ struct Upgrade<'a> {
 /// # Errors
 /// If it cannot be run to its end.
 pub fn run(settings: &Settings) -> Result<bool, String> {
+    let story: fn(&mut Upgrade<'_>) -> Result<(), String> = match settings.story {
+        Story::ThereAndBack => |run| run.there_and_back(),
+        Story::WithToken => |run| run.with_token(),
+        Story::WithTls => |run| run.with_tls(),
+        Story::FirstToken => |run| run.first_token(),
+        Story::TokenChange => |run| run.token_change(),
+        Story::OnDisk => return on_disk::run(settings),
+    };
     let disks: Result<Vec<Disk>, String> =
         (1..=NODES).map(|id| Disk::plain(&settings.dir.join(format!("disk-{id}")))).collect();
     // Snapshots are taken and sent in each phase.
@@ -97,23 +117,17 @@ pub fn run(settings: &Settings) -> Result<bool, String> {
     let hosts: Vec<String> = addresses.iter().map(|address| host(address)).collect();
     let certificate = ca.sign("all", &hosts.iter().map(String::as_str).collect::<Vec<_>>());
     let cluster = Cluster::new(program, network, dir, disks?, NODES, options.to_vec());
-    let needs_go_back = release(&settings.from)? != release(&settings.to)?;
     let mut upgrade = Upgrade {
         settings,
         cluster,
         addresses,
         certificate,
         histories: Vec::new(),
-        needs_go_back,
+        first_format: String::new(),
+        has_new_version: false,
         unknown: 0,
     };
-    match settings.story {
-        Story::ThereAndBack => upgrade.there_and_back(),
-        Story::WithToken => upgrade.with_token(),
-        Story::WithTls => upgrade.with_tls(),
-        Story::FirstToken => upgrade.first_token(),
-        Story::TokenChange => upgrade.token_change(),
-    }?;
+    story(&mut upgrade)?;
     upgrade.verdict()
 }
 
@@ -137,12 +151,13 @@ impl Upgrade<'_> {
     }
 
     /// Forms the cluster.
-    fn begin(&self, program: &Path, options: &[String]) -> Result<(), String> {
+    fn begin(&mut self, program: &Path, options: &[String]) -> Result<(), String> {
         for id in 1..=NODES {
             self.cluster.set_program(id, program, options.to_vec());
             self.cluster.start(id)?;
         }
         (1..=NODES).try_for_each(|id| self.cluster.wait_ready(id, PATIENCE, &|| false))?;
+        self.first_format = format_of(&self.cluster.data(1))?;
         println!(
             "{:<13} {:>4} {:>10} {:>10} {:>6} {:>7}",
             "phase", "node", "took ms", "operations", "failed", "unknown"
@@ -186,8 +201,8 @@ impl Upgrade<'_> {
     fn step(&mut self, phase: &str, id: u64, program: &Path, options: &[String]) -> Result<(), String> {
         self.under_load(phase, id, self.step_seconds(), |run| {
             run.cluster.stop(id)?;
-            if *program == run.settings.from && run.needs_go_back {
-                shell::output(Command::new(&run.settings.to).arg("go-back").arg(run.cluster.data(id)))?;
+            if *program == run.settings.from {
+                way_back(&run.settings.to, &run.cluster.data(id), &run.first_format)?;
             }
             run.start(id, program, options)
         })
@@ -257,14 +272,15 @@ impl Upgrade<'_> {
 
     /// Checks that the version is not raised while only node 1 runs the later program, if that program knows
     /// a newer version.
-    fn raising_is_refused(&self) -> Result<(), String> {
+    fn raising_is_refused(&mut self) -> Result<(), String> {
         let status: Value = serde_json::from_str(&self.command(&["status", "--json"])?)
             .map_err(|error| format!("the status is no JSON: {error}"))?;
         let nodes = || status.as_array().into_iter().flatten();
         let known = || nodes().map(|node| node["status"]["known_version"].as_u64());
         let newest = known().flatten().max().ok_or("no node says which version it knows")?;
         // Release 0.1.0 does not report which version it knows.
-        if known().all(|version| version == Some(newest)) {
+        self.has_new_version = known().any(|version| version != Some(newest));
+        if !self.has_new_version {
             println!("nothing to raise: both programs know version {newest}");
             return Ok(());
         }
@@ -275,14 +291,17 @@ impl Upgrade<'_> {
         Ok(())
     }
 
-    /// Raises the version as far as it goes, and checks that the earlier program refuses a directory that has
-    /// not gone back, and says why.
+    /// Raises the version as far as it goes. Then the earlier program must refuse the directory and say why,
+    /// unless it knows both the version and the format. In that case it must serve.
     fn end_the_upgrade(&mut self) -> Result<(), String> {
         let (to, require) = (&self.settings.to, self.tls("require"));
         self.run_and_print(&["raise-version"])?;
         // The next leader uses the additions of the new version.
         self.phase("after the end", to, &require)?;
         self.plain_text_is_refused();
+        if !self.has_new_version && format_of(&self.cluster.data(1))? == self.first_format {
+            return self.step("earlier again", 1, &self.settings.from, &require);
+        }
         self.cluster.stop(1)?;
         self.cluster.set_program(1, &self.settings.from, Vec::new());
         self.cluster.start(1)?;
@@ -317,9 +336,20 @@ impl Upgrade<'_> {
     }
 }
 
-/// The release that a program reports.
-fn release(program: &Path) -> Result<String, String> {
-    shell::output(Command::new(program).arg("--version"))
+/// The format that a node's directory states.
+fn format_of(data: &Path) -> Result<String, String> {
+    let marker = data.join("openraft-store");
+    let text = std::fs::read_to_string(&marker).map_err(|error| format!("{}: {error}", marker.display()))?;
+    let format = text.lines().find_map(|line| line.strip_prefix("format: "));
+    format.map(str::to_owned).ok_or_else(|| format!("{} states no format", marker.display()))
+}
+
+/// Prepares a directory for the earlier release, if the `later` program has changed its format.
+fn way_back(later: &Path, data: &Path, first_format: &str) -> Result<(), String> {
+    if format_of(data)? != first_format {
+        shell::output(Command::new(later).arg("go-back").arg(data))?;
+    }
+    Ok(())
 }
 
 fn host(address: &str) -> String {

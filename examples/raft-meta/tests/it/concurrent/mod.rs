@@ -5,6 +5,7 @@
 //! - `judge`: checks a history.
 //!
 //! `SEEDS=FIRST..END` chooses other seeds, and `CHAOS_SECONDS` how long real processes are tormented.
+//! `EARLIER_RAFT_META` is the program of an earlier release.
 
 mod judge;
 mod load;
@@ -12,9 +13,11 @@ mod load;
 use std::time::Duration;
 
 use openraft_test_support::process::signal;
+use openraft_test_support::wait::soon;
 use raft_meta::server::Settings;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use serde_json::json;
 use tokio::time::sleep;
 
 use self::load::History;
@@ -95,6 +98,41 @@ async fn chaos_of_real_processes_leaves_one_order_of_revisions() {
         }
     };
     let verdict = judge::judge(&load::run(&clients, seed, faults).await);
+    eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
+}
+
+/// The members change there and back. At the end one runs the earlier release, so the last reads compare both.
+#[tokio::test]
+#[ignore = "needs EARLIER_RAFT_META"]
+async fn members_of_an_earlier_release_are_replaced_under_load() {
+    let earlier = std::env::var("EARLIER_RAFT_META").expect("EARLIER_RAFT_META must name a program");
+    let (flags, earlier) = (["--watch-progress-notify-interval=700ms"], earlier.as_str());
+    let (mut processes, seed) = (Processes::start(earlier, 3, &flags), seeds(1..2).start);
+    let clients = [0, 1, 2].map(|member| processes.client(member, Form::Grpc));
+    let mut dice = SmallRng::seed_from_u64(seed);
+    let steps = async {
+        for (program, members, is_killed) in
+            [(RAFT_META, 3, false), (earlier, 3, false), (RAFT_META, 2, true)]
+        {
+            processes.program = program.into();
+            for member in 0..members {
+                a_moment(&mut dice).await;
+                signal(processes.nodes.pid(member), if is_killed { "KILL" } else { "TERM" });
+                // Waiting for the process blocks this thread, and with it the clients.
+                sleep(Duration::from_millis(500)).await;
+                assert_eq!(processes.nodes.wait_for_end(member).success(), !is_killed);
+                processes.launch(member, &flags);
+                soon(async {
+                    while clients[member].ask("kv/range", json!({"key": "any"})).await.is_err() {
+                        sleep(Duration::from_millis(50)).await;
+                    }
+                })
+                .await;
+            }
+        }
+        a_moment(&mut dice).await;
+    };
+    let verdict = judge::judge(&load::run(&clients, seed, steps).await);
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
 }
 
