@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Compares the public API of the library packages with the lists in tests/api, which say what release 0.2.0 has promised.
-#   api.sh           names everything that would break a program of that release, and fails if there is something
-#   api.sh planted   tests the comparison: with small packages, and with six breaks in a copy of the engine
-#   api.sh write     writes the lists again from that release, for example for a compiler that names things differently
+# Compares the public API of the library packages with the lists in tests/api, which say what the releases have promised.
+#   api.sh                 names everything that would break a program of a release, and fails if there is something
+#   api.sh planted         tests the comparison: with small packages, and with six breaks in a copy of the engine
+#   api.sh write RELEASE   writes the lists of a release from its commit: for a new release, or for a compiler that names things differently
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-release=deae7ef
-lists=$PWD/tests/api/0.2.0
+declare -A commits=([0.2.0]=deae7ef [0.3.0]=c51daad2)
+releases=(0.2.0 0.3.0)
+lists=$PWD/tests/api
 packages=(engine adapters replication core multi log-store storage-sled network-http client node logs)
 
 # Rustdoc's JSON is not stable. The variable that allows it makes cargo compile some dependencies again, so they have a
@@ -25,44 +26,61 @@ document() {
         cargo doc --quiet --locked --no-deps --lib "$@"
 }
 
-# Calls `$1 JSON LIST` for each package, and for each choice of features.
+# Calls `$1 JSON RELEASE/LIST` for each package, for each choice of features, and for each of `releases`.
 each_package() {
     local name
     document "${packages[@]/#/--package=openraft-}"
     for name in "${packages[@]//-/_}"; do
-        "$1" "$json/openraft_$name.json" "$lists/openraft_$name.txt"
+        each_release "$1" "$name"
     done
-    # This package hides modules from its documentation which the release has promised.
+    # This package hides modules from its documentation which the releases have promised.
     more_flags=--document-hidden-items document --package=openraft-ctl
-    "$1" "$json/openraft_ctl.json" "$lists/openraft_ctl.txt"
-    # Only this package has features for users. Above, it had both.
+    each_release "$1" ctl
+    # Above, this package had both of these features.
     for name in "" sled routes; do
         document --package=openraft-node --no-default-features --features "$name"
-        "$1" "$json/openraft_node.json" "$lists/openraft_node-with-${name:-nothing}.txt"
+        each_release "$1" node "${name:-nothing}"
+    done
+    # Release 0.2.0 did not have this feature.
+    [ "${releases[*]}" != 0.2.0 ] || return 0
+    document --package=openraft-{adapters,node} --features testing
+    for name in adapters node; do
+        but=0.2.0 each_release "$1" $name testing
+    done
+}
+
+# The same for the package $2, as it was documented last, with the features $3.
+each_release() {
+    local release
+    for release in "${releases[@]}"; do
+        [ "$release" = "${but-}" ] || "$1" "$json/openraft_$2.json" "$release/openraft_$2${3:+-with-$3}.txt"
     done
 }
 
 compare() {
-    "$tool" compare "$1" "$2" || broken+=("$(basename "$2" .txt)")
+    "$tool" compare "$1" "$lists/$2" || broken+=("${2%.txt}")
 }
 
 write() {
-    "$tool" list "$1" >"$2"
+    mkdir -p "$(dirname "$lists/$2")"
+    "$tool" list "$1" >"$lists/$2"
 }
 
 # Changes engine/src/$1 of the copy by the sed command $2. The comparison must fail with a line that matches $3.
 plant() {
-    local file=engine/src/$1 said
+    local file=engine/src/$1 said release
     sed "$2" "$file" >"$copy/$file"
     if cmp -s "$file" "$copy/$file"; then
         echo "api: $2 no longer changes $file"
         exit 1
     fi
     (cd "$copy" && document --package=openraft-engine)
-    if said=$("$tool" compare "$json/openraft_engine.json" "$lists/openraft_engine.txt") || ! grep -m1 "$3" <<<"$said"; then
-        echo "api: $2 in $file is not noticed. The comparison says: $said"
-        exit 1
-    fi
+    for release in "${releases[@]}"; do
+        if said=$("$tool" compare "$json/openraft_engine.json" "$lists/$release/openraft_engine.txt") || ! grep -m1 "$3" <<<"$said"; then
+            echo "api: $2 in $file is not noticed. The comparison with $release says: $said"
+            exit 1
+        fi
+    done
     cp "$file" "$copy/$file"
 }
 
@@ -71,8 +89,8 @@ case ${1:-compare} in
 compare)
     broken=()
     each_package compare
-    [ ${#broken[@]} = 0 ] || { echo "api: programs of release 0.2.0 would break with: ${broken[*]}"; exit 1; }
-    echo "api: everything of release 0.2.0 is there"
+    [ ${#broken[@]} = 0 ] || { echo "api: programs would break, by these lists: ${broken[*]}"; exit 1; }
+    echo "api: everything of the releases ${releases[*]} is there"
     ;;
 planted)
     cargo test --quiet --locked --manifest-path tests/api/Cargo.toml
@@ -86,7 +104,8 @@ planted)
     plant node.rs 's/^pub struct BasicNode {/#[non_exhaustive] &/' '^no longer closed.*BasicNode'
     ;;
 write)
-    git archive "$release" | tar -xmC "$copy"
+    releases=("${2:?api: name the release, one of: ${releases[*]}}")
+    git archive "${commits[$2]:?api: there is no release $2}" | tar -xmC "$copy"
     cd "$copy"
     each_package write
     ;;
