@@ -7,7 +7,15 @@ export MALLOC_CONF
 
 # shellcheck disable=SC2034 # The stages use it.
 programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
+# shellcheck disable=SC2034
+optimized=${programs%/debug}/simulation
 not_checked=()
+
+# Builds `explore`, `simulate` and `simulate-nodes` in `optimized`, with debug assertions and overflow checks.
+build_simulators() {
+    cargo build --quiet --locked --profile simulation --package openraft-tests --package openraft-node-simulation \
+        --bin explore --bin simulate --bin simulate-nodes
+}
 
 took() {
     echo "$(($1 / 60)) min $(($1 % 60)) s"

@@ -395,6 +395,8 @@ fn build_together(
     let mut cargo = cargo(scratch, &scratch.target);
     if packages == [NODES] {
         cargo.args(["build", "--profile", "simulation", "--bins"]);
+        // Whole nodes use little of the other simulation, and it is built again for each defect.
+        cargo.args(["--config", "profile.simulation.package.openraft-simulation.opt-level=0"]);
     } else {
         // Unlike the tests, the checks simulate many seeds.
         cargo.args(["test", "--no-run", "--config", "profile.test.package.openraft-simulation.opt-level=2"]);
