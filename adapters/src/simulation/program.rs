@@ -280,16 +280,21 @@ impl SimulatedThreads for Running {
     #[allow(clippy::disallowed_methods)] // The task belongs to no process.
     fn start_thread(&self, work: Work) -> JoinHandle<()> {
         let program = Program(self.shared());
-        // A busy machine may take long to start a thread.
-        let delay = self.world.chance.one_in(4).then(|| {
-            let usual = self.world.conditions.thread_start.as_micros() as u64;
-            self.world.chance.micros(0, 1 + usual + if self.world.chance.one_in(16) { 100_000 } else { 0 })
-        });
+        // A busy machine may take long to start a thread, and to run the task that waits for it.
+        let delay = |usual: Duration| {
+            let (chance, usual) = (&self.world.chance, usual.as_micros() as u64);
+            chance
+                .one_in(4)
+                .then(|| chance.micros(0, 1 + usual + if chance.one_in(16) { 100_000 } else { 0 }))
+        };
+        let before = delay(self.world.conditions.thread_start);
+        let after = Some(self.world.conditions.thread_end).filter(|usual| !usual.is_zero()).and_then(delay);
         let work = Box::new(move || {
             let _entered = program.0.runtime.enter();
             system::within(program.0.clone(), || {
-                delay.into_iter().for_each(|delay| program.delay_thread(delay));
+                before.into_iter().for_each(|delay| program.delay_thread(delay));
                 work();
+                after.into_iter().for_each(|delay| program.delay_thread(delay));
             });
         });
         let thread = Arc::new(Mutex::new(SimulatedThread::new(self.world.idle.clone(), work)));

@@ -31,6 +31,9 @@ pub struct Conditions {
     pub sync: Duration,
     /// The longest usual time until a thread begins its work. Default 3 ms.
     pub thread_start: Duration,
+    /// The longest usual time until the result of a thread's work is used. Other tasks run meanwhile. Default
+    /// 0: none.
+    pub thread_end: Duration,
     /// One time in this many, a task that could run lets others run first. Default 4; 0: never.
     pub yield_one_in: u32,
     /// How much faster one clock may run than another, in millionths. Default 10,000.
@@ -42,7 +45,16 @@ pub struct Conditions {
 impl Default for Conditions {
     fn default() -> Self {
         let [latency, sync, thread_start] = [2, 4, 3].map(Duration::from_millis);
-        Self { latency, lose_one_in: 0, sync, thread_start, yield_one_in: 4, drift_ppm: 10_000, scale: 16 }
+        Self {
+            latency,
+            lose_one_in: 0,
+            sync,
+            thread_start,
+            thread_end: Duration::ZERO,
+            yield_one_in: 4,
+            drift_ppm: 10_000,
+            scale: 16,
+        }
     }
 }
 

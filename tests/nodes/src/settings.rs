@@ -96,6 +96,7 @@ impl Settings {
         conditions.latency = Duration::from_millis(rng.random_range(0..6));
         conditions.sync = Duration::from_millis(rng.random_range(0..12));
         conditions.thread_start = Duration::from_millis([3, 3, 20, 60][rng.random_range(0..4)]);
+        conditions.thread_end = conditions.thread_start;
         conditions.lose_one_in = [0, 0, 300, 2_000][rng.random_range(0..4)];
         conditions.yield_one_in = [0, 2, 4, 8][rng.random_range(0..4)];
         conditions.drift_ppm = rng.random_range(0..100_000);
