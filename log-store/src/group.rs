@@ -36,6 +36,8 @@ pub(crate) struct Index<C: RaftTypeConfig> {
     pub(crate) damaged: Damaged,
     /// The number of truncations. If it changes during a read, the reader begins again.
     pub(crate) truncations: u64,
+    /// How often entries have got another place. If it changes during a read, a failure says nothing about them.
+    pub(crate) moves: u64,
 }
 
 /// A write to the log of a group.
@@ -103,7 +105,14 @@ impl<C: RaftTypeConfig> Group<C> {
         Arc::new(Self {
             id,
             state: Mutex::new(state),
-            index: Mutex::new(Index { purged, next, extents, damaged: Damaged::default(), truncations: 0 }),
+            index: Mutex::new(Index {
+                purged,
+                next,
+                extents,
+                damaged: Damaged::default(),
+                truncations: 0,
+                moves: 0,
+            }),
             submitted: AtomicU64::new(0),
             refused: Mutex::new(None),
         })
@@ -173,6 +182,7 @@ impl<C: RaftTypeConfig> Index<C> {
     /// Shows readers entries that were written again. Returns how many points this added.
     pub(crate) fn moved(&mut self, written: &Written<'_>) -> u64 {
         self.damaged.remove(written.first..written.end);
+        self.moves += 1;
         let points = self.extents.moved(written);
         self.extents.purge(self.purged.next_index());
         points

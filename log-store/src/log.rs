@@ -156,7 +156,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
     while next < indexes.end && weight <= max_bytes {
         let wanted = next..indexes.end;
         let action = || reading(group.id, &wanted);
-        let place = {
+        let (place, moves) = {
             let index = group.index.lock();
             if truncations.replace(index.truncations).is_some_and(|before| before != index.truncations) {
                 // What was read so far may have been replaced.
@@ -170,17 +170,19 @@ pub(crate) fn read<C: RaftTypeConfig>(
                 let reason = format!("the log holds only the entries from {first} to before {}", index.next);
                 return Err(StorageError::message(action(), reason).into());
             }
-            index.extents.find(next).ok_or_else(|| StorageError::message(action(), "they are missing"))?
+            let place = index.extents.find(next);
+            (place.ok_or_else(|| StorageError::message(action(), "they are missing"))?, index.moves)
         };
         let entries = match read_at(group.id, &place, next..indexes.end, max_bytes - weight) {
             Ok(entries) => entries,
             Err((lost, error)) => {
                 let mut index = group.index.lock();
-                if truncations == Some(index.truncations) {
+                let is_there = moves == index.moves && next >= index.purged.next_index();
+                if truncations == Some(index.truncations) && is_there {
                     index.damaged.add(lost);
                     return Err(error.into());
                 }
-                // The entries were replaced meanwhile.
+                // The entries were replaced, repaired or purged meanwhile.
                 continue;
             }
         };

@@ -191,10 +191,13 @@ impl<C: RaftTypeConfig> Applier<C> {
             let read = self.log.read_intact(next..in_tail, self.chunks.max_bytes).await.map_err(|error| {
                 StorageError::new(format!("reading entries {next}..{in_tail} to apply them"), &error)
             });
-            let Intact::Entries(entries) = read? else {
-                self.missing = Some(next);
-                self.inbox.notify(Notification::ApplyStopped { next });
-                return Ok(());
+            let entries = match read? {
+                Intact::Entries(entries) => entries,
+                Intact::Damaged(error) => {
+                    self.missing = Some(next);
+                    self.inbox.notify(Notification::ApplyStopped { next, error });
+                    return Ok(());
+                }
             };
             next = self.apply_entries(entries, next).await?;
         }

@@ -62,7 +62,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.check_state()?;
             }
             Notification::EntriesDamaged { error } => self.note_damage(error),
-            Notification::ApplyStopped { next } => self.note_stopped(next),
+            Notification::ApplyStopped { next, error } => {
+                // The repair may have ended by now. Only a repair orders the entries again.
+                self.note_damage(error);
+                self.note_stopped(next);
+            }
             Notification::StateFault { stopped_at } => self.note_state_fault(stopped_at)?,
             Notification::EntriesRepaired { result } => self.handle_repaired(result)?,
             Notification::MayCampaign { ticket } => self.begin_campaign(now, ticket),

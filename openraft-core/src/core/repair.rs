@@ -359,7 +359,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     let done = move |result| inbox.notify(Notification::EntriesRepaired { result });
                     let entries = own.first_index().unwrap_or(0)..own.end_index().unwrap_or(0);
                     self.awake.repair.step = Step::Stores { from, entries };
-                    return self.log.repair(own, IoFlushed::new(done));
+                    return self.reader.repair(own, IoFlushed::new(done));
                 }
                 NoEntry::Missing
             }

@@ -124,7 +124,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             }
             match log.read_intact(indexes.start..end, max_bytes.min(REPAIR_BYTES)).await {
                 Ok(Intact::Entries(entries)) => Ok(LogPart::Entries(entries)),
-                Ok(Intact::Damaged) => Ok(LogPart::Missing),
+                Ok(Intact::Damaged(_)) => Ok(LogPart::Missing),
                 Err(ReadError::Compacted { .. }) => {
                     if let Some(shared) = shared.upgrade().filter(|_| must_apply) {
                         // If this node does not lead, the core does nothing.
@@ -132,7 +132,11 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
                     }
                     Ok(LogPart::Purged)
                 }
-                Err(error) => Err(ServerError::Refused(format!("its log cannot be read: {error}"))),
+                // Not a refusal: the asker would take that for one that lasts, and might stop.
+                Err(error) => {
+                    tracing::warn!(to = %from.node_id, %error, "entries that a member asks for cannot be read");
+                    Ok(LogPart::Missing)
+                }
             }
         }
         .boxed()

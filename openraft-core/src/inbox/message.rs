@@ -221,7 +221,7 @@ pub(crate) enum Notification<C: RaftTypeConfig> {
     /// A read has met a damaged entry.
     EntriesDamaged { error: StorageError },
     /// The state machine has applied everything before the entry `next`, whose stored copy is damaged.
-    ApplyStopped { next: u64 },
+    ApplyStopped { next: u64, error: StorageError },
     /// The state on disk has a fault. If `stopped_at` is set, the state machine waits before this entry.
     StateFault { stopped_at: Option<u64> },
     /// The log store has stored damaged entries again, or failed.

@@ -1,10 +1,18 @@
 //! `LogReader`: reads the log, and tells the core when it meets damaged entries.
+//!
+//! A store's error does not say whether it is damage: [`RaftLogStorage::damaged`] does. But a read ends on another
+//! thread, and a repair may take the entry off that list before the error is looked at. So an error counts as a
+//! failure of the disk only if no repair can have overlapped the read. Otherwise the entries are read again. This
+//! needs nothing of the store, and so holds for those of applications too.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use openraft_adapters::{EntryRange, RaftLogReader, RaftLogStorage, RaftTypeConfig, ReadError};
+use openraft_adapters::{
+    EntryRange, IoFlushed, RaftLogReader, RaftLogStorage, RaftTypeConfig, ReadError, StorageError,
+};
 
 use crate::inbox::Inbox;
 use crate::inbox::message::Notification;
@@ -14,53 +22,92 @@ pub(crate) struct LogReader<C: RaftTypeConfig> {
     reader: Arc<dyn RaftLogReader<C>>,
     log: Arc<dyn RaftLogStorage<C>>,
     inbox: Arc<Inbox<C>>,
+    /// How many repairs were submitted.
+    repairs: AtomicU64,
 }
 
 /// What a read of intact entries has found.
 pub(crate) enum Intact<C: RaftTypeConfig> {
     /// Entries from the first index on.
     Entries(EntryRange<C>),
-    /// The stored copy of the first entry is damaged.
-    Damaged,
+    /// The stored copy of the first entry is damaged, or was when it was read.
+    Damaged(StorageError),
+}
+
+/// Why a read has returned no entries.
+enum Failure {
+    /// `first` is the first damaged entry of those that were asked for.
+    Damage {
+        first: u64,
+        error: StorageError,
+    },
+    Other(ReadError),
 }
 
 impl<C: RaftTypeConfig> LogReader<C> {
     pub(crate) fn new(log: Arc<dyn RaftLogStorage<C>>, inbox: Arc<Inbox<C>>) -> Self {
-        Self { reader: log.reader(), log, inbox }
+        Self { reader: log.reader(), log, inbox, repairs: AtomicU64::new(0) }
+    }
+
+    /// Submits a repair. Every repair must go through this call, so that reads can tell that they have met one.
+    pub(crate) fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
+        self.repairs.fetch_add(1, Ordering::SeqCst);
+        self.log.repair(entries, flushed);
     }
 
     /// Reads the entries before the first damaged one.
     pub(crate) async fn read_intact(
         &self,
-        indexes: Range<u64>,
+        mut indexes: Range<u64>,
         max_bytes: u64,
     ) -> Result<Intact<C>, ReadError> {
-        let error = match self.read(indexes.clone(), max_bytes).await {
-            Ok(entries) => return Ok(Intact::Entries(entries)),
-            Err(error) => error,
-        };
-        match self.first_damaged(&indexes) {
-            None => Err(error),
-            Some(first) if first == indexes.start => Ok(Intact::Damaged),
-            Some(first) => self.read(indexes.start..first, max_bytes).await.map(Intact::Entries),
+        loop {
+            match self.read_or_name_damage(&indexes, max_bytes).await {
+                Ok(entries) => return Ok(Intact::Entries(entries)),
+                Err(Failure::Damage { first, .. }) if first > indexes.start => indexes.end = first,
+                Err(Failure::Damage { error, .. }) => return Ok(Intact::Damaged(error)),
+                Err(Failure::Other(error)) => return Err(error),
+            }
         }
     }
 
-    fn first_damaged(&self, indexes: &Range<u64>) -> Option<u64> {
-        let damaged = self.log.damaged().into_iter().find(|damaged| damaged.end > indexes.start)?;
-        (damaged.start < indexes.end).then_some(damaged.start.max(indexes.start))
+    async fn read_or_name_damage(
+        &self,
+        indexes: &Range<u64>,
+        max_bytes: u64,
+    ) -> Result<EntryRange<C>, Failure> {
+        loop {
+            let before = self.damage();
+            let error = match self.reader.read(indexes.clone(), max_bytes).await {
+                Err(ReadError::Storage(error)) => error,
+                read => return read.map_err(Failure::Other),
+            };
+            let damaged = self.log.damaged();
+            let met =
+                damaged.iter().find(|damaged| damaged.end > indexes.start && damaged.start < indexes.end);
+            if let Some(first) = met.map(|damaged| damaged.start.max(indexes.start)) {
+                self.inbox.notify(Notification::EntriesDamaged { error: error.clone() });
+                return Err(Failure::Damage { first, error });
+            }
+            if before == self.damage() {
+                return Err(Failure::Other(error.into()));
+            }
+        }
+    }
+
+    /// If this is the same before and after a read, no repair has ended in between: one that was submitted earlier
+    /// would have shortened the list, and a later one would have raised the count.
+    fn damage(&self) -> (u64, Vec<Range<u64>>) {
+        (self.repairs.load(Ordering::SeqCst), self.log.damaged())
     }
 }
 
 #[async_trait]
 impl<C: RaftTypeConfig> RaftLogReader<C> for LogReader<C> {
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError> {
-        let read = self.reader.read(indexes.clone(), max_bytes).await;
-        if let Err(ReadError::Storage(error)) = &read
-            && self.first_damaged(&indexes).is_some()
-        {
-            self.inbox.notify(Notification::EntriesDamaged { error: error.clone() });
-        }
-        read
+        self.read_or_name_damage(&indexes, max_bytes).await.map_err(|failure| match failure {
+            Failure::Damage { error, .. } => error.into(),
+            Failure::Other(error) => error,
+        })
     }
 }

@@ -129,7 +129,10 @@ async fn rot(scene: &Scene, id: u64) {
         sleep(scene.millis(0, 1_500)).await;
         let stopped = Stopped::somehow(scene, id).await;
         let flips = if stopped.is_torn { 1 } else { 1 + scene.below(16) };
-        (0..flips).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
+        match scene.below(2) {
+            0 if flips > 1 => target.spoil_last_entries(flips),
+            _ => (0..flips).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit])),
+        }
         target.disk.slow_down_reads(scene.millis(0, 20));
         drop(stopped);
         sleep(scene.millis(1_500, 4_000)).await;

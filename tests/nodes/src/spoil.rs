@@ -117,6 +117,19 @@ impl<'a> Target<'a> {
         tell(&format_args!("{harm:?}, block {block}"));
     }
 
+    /// Changes a bit in each of up to `count` blocks of the newest segment, whose entries a start applies again.
+    pub(crate) fn spoil_last_entries(&self, count: u64) {
+        let files = self.disk.files(directory()).into_iter().map(|(path, _)| path);
+        let segments = files.filter(|path| Files::Segments.weight(path) > 0);
+        let Some(file) = segments.max_by_key(|path| self.disk.last_write(path)) else { return };
+        let Some((_, last)) = self.disk.last_write(&file) else { return };
+        let blocks = self.disk.used_blocks(&file).into_iter().rev().filter(|block| *block < last);
+        for block in blocks.filter(|_| !self.scene.chance.one_in(3)).take(count as usize) {
+            self.disk.flip_bit(&file, block, self.scene.below(u64::MAX));
+            self.scene.tell(format_args!("node {}, {}: Bit, block {block}", self.id, file.display()));
+        }
+    }
+
     fn older_copy_of(&self, file: &Path) -> Option<Image> {
         let shelf = self.scene.cluster.world().machine();
         shelf.disk().put(directory(), self.older.as_ref()?);

@@ -25,6 +25,9 @@ const DAMAGE: &[&str] = &[
     "belongs to another replica",
 ];
 
+/// A damaged entry is no reason to stop in this way: the state machine waits until it is repaired.
+const WHILE_APPLYING: &str = "to apply them failed";
+
 #[derive(Default)]
 struct Unit {
     /// What the faults of its disk had done when it was started, and when it was last looked at.
@@ -74,7 +77,8 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
         scene.tell(format_args!("node {id}: {cause}"));
-        let reasons = [(has_failed, FAILURE), (was_full, NO_ROOM), (scene.is_damaged(id), DAMAGE)];
+        let is_damaged = scene.is_damaged(id) && !cause.contains(WHILE_APPLYING);
+        let reasons = [(has_failed, FAILURE), (was_full, NO_ROOM), (is_damaged, DAMAGE)];
         if !reasons.iter().any(|(is_so, words)| *is_so && words.iter().any(|word| cause.contains(word))) {
             scene.fail(format!("node {id} stops for a reason that no fault has caused: {cause}"));
         }

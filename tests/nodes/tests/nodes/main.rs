@@ -8,6 +8,7 @@ mod older_programs;
 mod on_disk;
 mod plans;
 mod recovered_plans;
+mod repairs;
 mod services;
 mod tools;
 
