@@ -59,6 +59,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     self.submit_append();
                     self.turn.is_over = true;
                     self.tail.truncate(since);
+                    // The log is dropped for a snapshot. If the purge is lost, this says how far that reached.
+                    if let Some(covered) = self.engine.purged().filter(|purged| purged.index >= since) {
+                        self.log.save_committed(covered);
+                    }
                     self.log.truncate(since, self.flushed(io));
                 }
                 Command::PurgeLog { io, upto } => {

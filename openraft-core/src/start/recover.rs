@@ -1,7 +1,7 @@
 //! Reads what the stores of a node contain at its start.
 
 use openraft_adapters::{
-    LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
+    LogIdOf, LogState, RaftLogStorage, RaftStateMachine, RaftTypeConfig, StorageError, StoredMembershipOf,
 };
 use openraft_engine::{LogIdOptionExt, LogIds, RaftEntry as _, RestartState};
 
@@ -20,11 +20,11 @@ pub(super) async fn recover<C: RaftTypeConfig>(
         return Err(StartError::BehindSnapshot { applied: applied.index(), snapshot: covered.index() });
     }
     let reaches = found.last_log_id.next_index().max(covered.next_index());
-    let begins = found.purged.next_index();
-    if applied.next_index() > reaches || begins > applied.next_index() {
+    let given_up = given_up(log, &found);
+    if applied.next_index() > reaches || given_up.next_index() > applied.next_index() {
         return Err(StartError::Gap {
             applied: applied.index(),
-            purged: found.purged.index(),
+            purged: given_up.index(),
             last: found.last_log_id.index(),
         });
     }
@@ -51,6 +51,20 @@ pub(super) async fn recover<C: RaftTypeConfig>(
         applied,
         snapshot,
     })
+}
+
+/// The last entry that only a snapshot can have, because the log has given it up.
+///
+/// A log that does not lead to an installed snapshot is truncated, and then purged. A crash in between leaves it
+/// empty, although the node has acknowledged its entries. Then the committed log id is the snapshot's last one.
+/// Otherwise that id is saved only for durable entries, so it is beyond the log only in a store that is set back.
+pub(super) fn given_up<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    found: &LogState<C>,
+) -> Option<LogIdOf<C>> {
+    let is_dropped = found.last_log_id == found.purged && !log.is_set_back() && !found.vote.is_set_back();
+    let beyond = found.committed.filter(|committed| committed.index >= found.purged.next_index());
+    beyond.filter(|_| is_dropped).or(found.purged)
 }
 
 /// The log id of each entry, as the engine will see them.

@@ -15,7 +15,7 @@ use openraft_engine::{Backoff, LogIdOptionExt, Replica};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
-use super::recover::log_ids;
+use super::recover::{given_up, log_ids};
 use crate::StartError;
 use crate::log::fetch::{Donor, NoSnapshot};
 
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         // If the log was dropped for it, the snapshot was this node's only copy of entries that it has
         // acknowledged.
         let is_dropped = found.last_log_id == found.purged;
-        let covers = installed.filter(|_| is_dropped).or(found.purged).next_index();
+        let covers = installed.filter(|_| is_dropped).next_index().max(given_up(log, &found).next_index());
         // A log that was replaced may state memberships that were never committed.
         let logged =
             found.memberships.into_iter().chain(log.last_membership()).filter(|_| installed.is_none());

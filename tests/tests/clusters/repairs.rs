@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maplit::btreemap;
-use openraft_adapters::{Env, RaftLogStorage, flushed};
+use openraft_adapters::memory::{MemDisk, MemSnapshots, MemStateMachine};
+use openraft_adapters::{Env, IoFlushed, RaftLogStorage, RaftStateMachine, Snapshot, flushed};
 use openraft_core::{Config, Fatal};
 use openraft_engine::{BasicNode, Replica, StoreId};
-use openraft_tests::cluster::{Cluster, replica};
+use openraft_tests::cluster::{Cluster, List, Names, replica};
 
 /// Writes these numbers. Returns the index of the last one when all nodes have applied it.
 async fn write(cluster: &Cluster, numbers: std::ops::Range<u64>) -> u64 {
@@ -167,6 +168,91 @@ async fn a_node_whose_damaged_snapshot_was_its_only_copy_of_entries_takes_no_old
     cluster.restart(3).await;
     let taken = cluster.raft(3).metrics().borrow().snapshot;
     assert!(taken.is_some_and(|taken| taken.index >= last), "{taken:?} lacks entries up to {last}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_dropped_its_log_for_a_snapshot_that_is_lost_does_not_go_on_from_an_older_one() {
+    let config = Config { snapshot_keep_entries: 0, purge_pin_bytes: 0, ..Config::default() };
+    let mut cluster = Cluster::start(3, config).await;
+    let leader = cluster.leader().await;
+    let [other, behind] = cluster.others(leader)[..] else { panic!("there are three") };
+    write(&cluster, 0..10).await;
+    build_snapshots(&cluster, &[other, behind]).await;
+    let acknowledged = write(&cluster, 10..20).await;
+    cluster.stop(behind).await;
+    let last = cluster.raft(leader).client_write("20".to_owned()).await.unwrap().log_id;
+    cluster.raft(leader).client_write("21".to_owned()).await.unwrap();
+    Env::tokio().sleep(Duration::from_secs(5)).await;
+    build_snapshots(&cluster, &[leader]).await;
+    let wait = cluster.raft(leader).wait(Some(Duration::from_secs(60)));
+    wait.metrics(|metrics| metrics.purged > Some(last), "a purge").await.unwrap();
+
+    let older = copy_of(&cluster.nodes[&behind].snapshots).await;
+    let disk = held_copy(&cluster.nodes[&behind].disk).await;
+    cluster.nodes.get_mut(&behind).unwrap().disk = disk.clone();
+    cluster.restart(behind).await;
+    while cluster.raft(behind).metrics().borrow().snapshot < Some(last) {
+        disk.flush_all();
+        Env::tokio().sleep(Duration::from_millis(10)).await;
+    }
+    // The truncation becomes durable, and the purge does not.
+    disk.crash(disk.unflushed() - 1);
+    cluster.router.unregister(behind);
+    cluster.raft(behind).shutdown().await.expect_err("its disk is gone");
+    let state = disk.open().log_state().await.unwrap();
+    assert!(state.last_log_id == state.purged && state.purged.is_some_and(|id| id.index < acknowledged));
+
+    cluster.stop(leader).await;
+    // The description of the new snapshot cannot be read, and the one before it is still there.
+    cluster.nodes.get_mut(&behind).unwrap().snapshots = older;
+    cluster.restart(behind).await;
+    let taken = cluster.raft(behind).metrics().borrow().snapshot;
+    assert!(
+        taken.is_some_and(|taken| taken.index >= acknowledged),
+        "{taken:?} lacks entries up to {acknowledged}"
+    );
+}
+
+async fn copy_of(snapshots: &MemSnapshots<Names>) -> MemSnapshots<Names> {
+    let mut from = MemStateMachine::<Names, List>::open(snapshots.clone()).keeping_sessions();
+    let Snapshot { meta, source } = from.current_snapshot().await.unwrap().unwrap();
+    let copy = MemSnapshots::new();
+    let mut to = MemStateMachine::<Names, List>::open(copy.clone()).keeping_sessions();
+    let mut sink = to.snapshot_sink(&meta).await.unwrap();
+    sink.write_at(0, source.read_at(0, source.len() as usize).await.unwrap()).await.unwrap();
+    sink.finish().await.unwrap();
+    to.install_snapshot(&meta).await.unwrap();
+    copy
+}
+
+/// A disk with the log of `disk`, on which writes wait to be flushed.
+async fn held_copy(disk: &MemDisk<Names>) -> MemDisk<Names> {
+    let (from, held) = (disk.open(), MemDisk::held());
+    let (state, to) = (from.log_state().await.unwrap(), held.open());
+    let (purged, last) = (state.purged.unwrap(), state.last_log_id.unwrap());
+    let entries = from.reader().read(purged.index + 1..last.index + 1, u64::MAX).await.unwrap();
+    let ignored = || IoFlushed::new(drop);
+    to.purge(purged, ignored());
+    to.append(entries, ignored());
+    to.save_vote(state.vote, ignored());
+    held.flush_all();
+    held
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_stays_up_while_the_only_member_with_its_entry_cannot_read() {
+    let mut cluster = Cluster::start(2, Config::default()).await;
+    let last = write(&cluster, 0..20).await;
+    let leader = cluster.leader().await;
+    let damaged = cluster.others(leader)[0];
+    cluster.stop(damaged).await;
+    assert!(cluster.nodes[&damaged].disk.rot(9));
+    cluster.nodes[&leader].disk.fail_reads("the disk is busy");
+    cluster.restart(damaged).await;
+    Env::tokio().sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.raft(damaged).metrics().borrow().fatal, None);
+    cluster.nodes[&leader].disk.mend_reads();
+    cluster.applied(damaged, last).await;
 }
 
 #[tokio::test(start_paused = true)]
