@@ -44,8 +44,14 @@ pub(crate) struct HeldReplica {
     pub(crate) info: GroupInfo,
     pub(crate) group_id: Option<ClusterId>,
     pub(crate) store_id: Option<StoreId>,
+    /// The entry that states its members. Release 0.3.0 does not tell it.
+    #[serde(default)]
+    pub(crate) membership: Option<LogId<u64>>,
     /// The store of each member.
     pub(crate) stores: BTreeMap<u64, StoreId>,
+    /// The address of each member that the cluster does not have at this address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) elsewhere: BTreeMap<u64, String>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
     /// Whether its own log says that a plan has made the group.
     #[serde(default)]
@@ -66,6 +72,9 @@ impl HeldReplica {
             let membership = &metrics.membership.membership;
             held.group_id = replica.group_id;
             held.store_id = Some(replica.raft.replica().store_id);
+            held.membership = metrics.membership.log_id;
+            held.elsewhere =
+                membership.nodes().iter().map(|(id, member)| (*id, member.node.addr.clone())).collect();
             held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();
             held.voter_sets = membership.voters().to_vec();
             held.last_log = metrics.last_log;
@@ -159,9 +168,14 @@ impl Replica {
                 None => held,
             }
         };
-        let groups = groups.map(held).collect();
+        let mut groups: Vec<HeldReplica> = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
         let metrics = self.raft.metrics();
+        let members = metrics.membership.membership.nodes();
+        for held in &mut groups {
+            held.elsewhere
+                .retain(|id, address| members.get(id).is_none_or(|member| member.node.addr != *address));
+        }
         Holdings {
             id: replica.node_id,
             cluster_id,

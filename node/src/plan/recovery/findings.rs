@@ -209,7 +209,7 @@ impl Findings<'_> {
         let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
         let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
-            let address = self.view.last_address_of(node).unwrap_or_default();
+            let address = super::removed::address(self.view, self.census, node).unwrap_or_default();
             format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
         })
     }

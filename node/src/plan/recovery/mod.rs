@@ -6,6 +6,7 @@
 
 mod findings;
 pub(crate) mod order;
+mod removed;
 pub(crate) mod replaced;
 pub(super) mod steps;
 

@@ -111,12 +111,11 @@ impl Replica {
 
     /// Asks the removed nodes that are still members of groups.
     async fn ask_removed(&self, view: &View) -> BTreeMap<u64, Option<Holdings>> {
-        let seated = view.groups().flat_map(|(_, row)| row.seats).map(|seat| seat.node);
-        let removed: BTreeSet<u64> = seated.filter(|node| view.store_of(*node).is_none()).collect();
-        let ask = async |node: u64| match self
+        let removed = super::removed::addresses(self, view).await;
+        let ask = async |(node, address): (u64, String)| match self
             .host
             .forwarder
-            .ask(&view.last_address_of(node)?, HOLDINGS_PATH)
+            .ask(&address, HOLDINGS_PATH)
             .await
         {
             Found::Node(holdings) => Some((node, Some(*holdings))),
